@@ -40,13 +40,17 @@ fn changed_by_others_message(RegionSummary { name, state, epoch }: &RegionSummar
 }
 
 /// Whether the drill's claim accounts for the region's state. With `auto_fail`, the cluster itself may have marked the
-/// disrupted region Lost.
+/// disrupted region Lost, and failed it back.
 pub fn explains(claim: &RegionClaim, region: &RegionSummary, auto_fail: bool) -> bool {
     claim.expected.iter().any(|(epoch, state)| {
-        let auto_failed =
-            auto_fail && claim.disrupted && state != "Lost" && region.state == RegionState::Lost;
-        (*epoch == region.epoch && *state == region.state.as_str())
-            || (auto_failed && epoch.checked_add(1) == Some(region.epoch))
+        let is_automatic = auto_fail && claim.disrupted && state != "Lost";
+        match (region.epoch.checked_sub(*epoch), &region.state) {
+            (Some(0), present) => *state == present.as_str(),
+            (Some(1), RegionState::Lost)
+            | (Some(2), RegionState::Recovering)
+            | (Some(3), RegionState::Active) => is_automatic,
+            _ => false,
+        }
     })
 }
 
@@ -167,5 +171,10 @@ mod tests {
         assert!(explains(&claim(true), &view("Lost", 2), true));
         assert!(!explains(&claim(true), &view("Lost", 2), false));
         assert!(!explains(&claim(false), &view("Lost", 2), true));
+        for failed_back in [view("Recovering", 3), view("Active", 4)] {
+            assert!(explains(&claim(true), &failed_back, true));
+            assert!(!explains(&claim(true), &failed_back, false));
+        }
+        assert!(!explains(&claim(true), &view("Active", 5), true));
     }
 }
