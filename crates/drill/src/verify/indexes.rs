@@ -43,14 +43,14 @@ pub async fn compare(
 }
 
 async fn names(region: &Region, table: &str) -> anyhow::Result<Vec<String>> {
-    let Outcome::Ok(response) = call_any_endpoint(
-        &region.endpoints,
-        Operation::DescribeTable,
-        &json!({ "TableName": table }),
-    )
-    .await?
-    else {
-        return Ok(Vec::new());
+    let body = json!({ "TableName": table });
+    let response = match call_any_endpoint(&region.endpoints, Operation::DescribeTable, &body)
+        .await?
+    {
+        Outcome::Ok(response) => response,
+        Outcome::NotSent(error) | Outcome::Unknown(error) | Outcome::Failed { code: error, .. } => {
+            anyhow::bail!("region {} does not list the indexes of {table}: {error}", region.name)
+        }
     };
     let listed =
         ["GlobalSecondaryIndexes", "VectorIndexes"].map(|kind| response["Table"][kind].as_array());
@@ -94,6 +94,12 @@ fn differences(subject: &str, expected: &Entries, actual: &Entries) -> Vec<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_region_that_does_not_respond_is_not_taken_for_one_without_indexes() {
+        let region = serde_json::from_value(json!({"name": "r", "endpoints": [], "nodes": []}));
+        assert!(names(&region.unwrap(), "t").await.is_err());
+    }
 
     fn entries(list: &[(&str, &str)]) -> Entries {
         list.iter().map(|(key, hash)| ((*key).to_owned(), (*hash).to_owned())).collect()
