@@ -127,7 +127,7 @@ impl RegionOperations {
             return match candidates.find(|name| global.nodes_of(name).next().is_some()) {
                 Some(name) if !force => Err(AdminError::Refused(format!(
                     "no other region serves the tables of {failed}, and {name} cannot be reactivated in its place because \
-                     it has no quorum: start its nodes, and repeat the command"
+                     it has no quorum: start its nodes, and repeat the command. If its data is gone too, add --force"
                 ))),
                 _ => Ok(None),
             };
