@@ -46,8 +46,8 @@ fn the_first_write_abandons_every_region_that_was_left_provisionally() {
 #[test]
 fn a_write_after_the_return_abandons_no_region_that_the_router_passed_through() {
     let mut s = idle();
-    assert_eq!(s.run(74_000, "c").run(77_000, "abc").moved(), [(73_000, "c")]);
-    assert_eq!(s.handover(6, Some((5, true))).run(78_000, "abc").moved(), [(77_100, "a")]);
+    assert_eq!(s.run(74_000, "c").run(77_000, "ac").moved(), [(73_000, "c")]);
+    assert_eq!(s.handover(6, Some((5, true))).run(78_000, "ac").moved(), [(77_100, "a")]);
     assert_eq!(s.write().run(79_000, "abc").abandoned_regions(), "");
 }
 
