@@ -175,7 +175,8 @@ fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
 /// Whether a write is among the first of the traffic that returned at `returned_ms`. A region that receives it before
 /// it learns of that return records it as late, although it was never stranded.
 fn follows_return(written_ms: u64, found_ms: u64, returned_ms: u64) -> bool {
-    written_ms >= returned_ms && found_ms <= returned_ms.saturating_add(FAILBACK_PROPAGATION_MS_MAX)
+    let propagation = returned_ms..=returned_ms.saturating_add(FAILBACK_PROPAGATION_MS_MAX);
+    written_ms >= returned_ms && propagation.contains(&found_ms)
 }
 
 /// Adds a record. If several regions report the same write, the worst outcome counts: a write was overwritten if any
@@ -248,6 +249,7 @@ mod tests {
     fn only_the_first_writes_after_a_failback_belong_to_the_returned_traffic() {
         assert!(follows_return(60_020, 60_055, 60_000));
         assert!(!follows_return(45_000, 60_055, 60_000), "written before the outage");
+        assert!(!follows_return(60_020, 59_900, 60_000), "a new leader's versions are ahead");
         assert!(!follows_return(60_020, 75_000, 60_000), "stranded by another outage");
     }
 }
