@@ -15,6 +15,7 @@ mod files;
 mod image;
 mod licenses;
 mod payload;
+mod pgo;
 mod tools;
 mod wheel;
 
@@ -36,6 +37,9 @@ pub struct Arguments {
     /// Package this `meridian` binary instead of building a release binary.
     #[arg(long, value_name = "BINARY")]
     program: Option<PathBuf>,
+    /// Build the binary with profile-guided optimization, which takes about an hour on two cores.
+    #[arg(long, conflicts_with = "program")]
+    pgo: bool,
     /// The output directory [default: target/dist].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -107,7 +111,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     binary::architecture()?;
     let mut kinds = Kind::value_variants().to_vec();
     kinds.retain(|kind| arguments.image_files.is_none() && arguments.only.contains(kind));
-    tools::require(tools::ALWAYS.iter().chain(kinds.iter().flat_map(|kind| kind.tools())))?;
+    let for_training = if arguments.pgo { tools::TRAINING } else { &[] };
+    let for_packages = kinds.iter().flat_map(|kind| kind.tools());
+    tools::require(tools::ALWAYS.iter().chain(for_training).chain(for_packages))?;
+    let toolchain = arguments.pgo.then(pgo::Toolchain::find).transpose()?;
     if kinds.contains(&Kind::Image) {
         image::system_packages()?;
     }
@@ -121,7 +128,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .with_context(|| format!("cannot write to {}; choose another --out", out.display()))?;
     let staging = Staging(staging);
 
-    let program = arguments.program.clone().map_or_else(|| build_release(target), Ok)?;
+    let program = match (&arguments.program, &toolchain) {
+        (Some(program), _) => program.clone(),
+        (None, Some(toolchain)) => toolchain.build(target)?,
+        (None, None) => build_release(target)?,
+    };
     let payload = Payload::assemble(Binary::inspect(&program)?, &staging.0.join("payload"))?;
     if let Some(directory) = &arguments.image_files {
         return image::write_files(&payload, directory);

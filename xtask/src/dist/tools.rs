@@ -10,6 +10,8 @@ pub struct Tool(&'static str, &'static str);
 /// What every kind of package needs.
 pub const ALWAYS: &[Tool] =
     &[Tool("gzip", "gzip"), Tool("readelf", "binutils"), Tool("sha256sum", "coreutils")];
+/// What the training load of `--pgo` needs.
+pub const TRAINING: &[Tool] = &[PYTHON, Tool("wrk", "wrk")];
 pub const BUILDAH: Tool = Tool("buildah", "buildah");
 pub const DPKG_DEB: Tool = Tool("dpkg-deb", "dpkg");
 pub const DPKG_QUERY: Tool = Tool("dpkg-query", "dpkg");
