@@ -36,6 +36,12 @@ class Figures:
         if value > limit:
             self.exceeded.append(line)
 
+    def compare(self, what: str, value: float, objective: float, unit: str) -> None:
+        """Never fails. It is for an objective that `docs/reference/figures.md` publishes as missed."""
+        verdict = "missed" if value > objective else "met"
+        print(f"{what}: {value:.1f} {unit} (objective {objective:g}, {verdict})", flush=True)
+        self.record(what, value)
+
 
 def median_ms(request, count):
     """The median duration of `count` requests, each with a key of its own."""

@@ -67,3 +67,27 @@ def test_missing_tools_are_named_before_any_work(program, folder):
     message = failure(dist_command(program, folder / "out"), PATH=str(tools))
     assert "buildah, dpkg-shlibdeps" in message and "apt-get install buildah dpkg-dev" in message
     assert not (folder / "out").exists()
+
+
+@pytest.mark.requires("wrk")
+def test_pgo_refuses_a_profile_tool_of_another_llvm_before_any_work(folder):
+    rustc = f"""#!/bin/sh
+case $1 in
+--version) printf 'host: x86_64-unknown-linux-gnu\\nLLVM version: 99.0.0\\n' ;;
+*) echo {folder}/lib ;;
+esac
+"""
+    for name, script in {"rustc": rustc, "llvm-profdata": "#!/bin/sh\necho 'LLVM version 14.0.6'\n"}.items():
+        (folder / name).write_text(script)
+        (folder / name).chmod(0o755)
+    # Cargo must keep the real compiler, so only the built xtask gets the other one.
+    runner = f'target."cfg(all())".runner = ["env", "RUSTC={folder}/rustc"]'
+    command = ["cargo", "--config", runner, "xtask", "dist", "--pgo", "--only=wheel", "--out", folder / "out"]
+    message = failure(command, PATH=f"{folder}:{os.environ['PATH']}")
+    assert "requires llvm-profdata of LLVM 99" in message and "rustup component add llvm-tools" in message
+    assert not (folder / "out").exists()
+
+
+@pytest.mark.requires("wrk")
+def test_the_training_load_of_pgo_runs(program):
+    assert "saturating puts" in run("python3", ROOT / "tests/bench/train.py", program)
