@@ -34,10 +34,17 @@ impl RegionOperations {
         let global = self.groups.await_confirmed_global().await.map_err(unavailable_error)?;
         let previous =
             global.last_removal(region).filter(|_| global.nodes_of(region).next().is_none());
+        let mut warnings = Vec::new();
         if previous.is_none() {
             let epoch = self.check_removal(&global, region, force).await?;
             self.retire(&global, region, epoch).await?;
             tracing::info!(region, "removed a lost region");
+            if force {
+                warnings = self.unrelayed_warnings(&global, region);
+            }
+            for warning in &warnings {
+                tracing::warn!(region, warning, "a removal was forced while a region was absent");
+            }
         }
         let Removal { nodes, tables, gone } =
             previous.cloned().unwrap_or_else(|| global.planned_removal(region));
@@ -47,7 +54,27 @@ impl RegionOperations {
             nodes: nodes.iter().map(|node| node.0).collect(),
             tables: Vec::from_iter(tables),
             gone: Vec::from_iter(gone),
+            warnings,
         })
+    }
+
+    /// Warnings about the regions that took no part in the relay of a region, which its removal ends.
+    fn unrelayed_warnings(&self, global: &GlobalState, region: &str) -> Vec<String> {
+        let mut absences = Vec::new();
+        for other in self.replication.silent_survivors(global, region) {
+            absences.push(format!("no node of {other} responds"));
+        }
+        if let Some(other) = absent_from_relay(global, region) {
+            absences.push(format!("{other} is Lost too"));
+        }
+        let warning = |absence: String| {
+            format!(
+                "{absence}, so it may permanently lack writes of {region} that another region has, or have some that \
+                 another lacks. Its failback does not notice that: if it returns with its data, compare the regions \
+                 with `meridian verify`"
+            )
+        };
+        absences.into_iter().map(warning).collect()
     }
 
     /// Returns the epoch at which the region may be removed.
@@ -93,7 +120,8 @@ impl RegionOperations {
     }
 
     fn unequal_survivors_error(&self, global: &GlobalState, region: &str) -> AdminError {
-        AdminError::Unavailable(match self.replication.silent_survivor(global, region) {
+        let silent = self.replication.silent_survivors(global, region);
+        AdminError::Unavailable(match silent.first() {
             Some(other) => format!(
                 "no node of {other} responds, so it cannot receive the writes of {region} that it \
                  lacks: start its nodes, and repeat the command. After a forced removal of \

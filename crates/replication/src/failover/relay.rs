@@ -23,7 +23,7 @@ use meridian_control::table::ReplicaStatus;
 use meridian_partition::{ChangeRecord, has_parked_from};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 /// Sends one partition's changes of a lost region to another region.
@@ -136,11 +136,11 @@ pub fn absent_from_relay<'g>(global: &'g GlobalState, lost: &str) -> Option<&'g 
 }
 
 impl Replication {
-    /// A survivor of `lost` that does not respond, and so cannot exchange that region's changes with another survivor.
-    pub fn silent_survivor<'g>(&self, global: &'g GlobalState, lost: &str) -> Option<&'g str> {
+    /// The survivors of `lost` that do not respond, and so cannot exchange that region's changes with another survivor.
+    pub fn silent_survivors<'g>(&self, global: &'g GlobalState, lost: &str) -> BTreeSet<&'g str> {
         let of_tables = global.tables_of(lost).map(|(_, it, _)| survivors(global, it.table, lost));
         let relaying = of_tables.filter(|regions| regions.len() > 1).flatten();
-        relaying.map(|(name, _)| name).find(|name| !self.node.is_region_alive(name))
+        relaying.map(|(name, _)| name).filter(|name| !self.node.is_region_alive(name)).collect()
     }
 
     /// The relays of a partition that have nothing left to deliver. A handover does not wait for this, because a Lost

@@ -163,6 +163,9 @@ pub struct RegionRemoved {
     pub tables: Vec<String>,
     /// The tables that had no other replica.
     pub gone: Vec<String>,
+    /// Names the regions that may permanently lack writes of the removed one, because its removal was forced.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use meridian_admin::fill_progress::FillProgress;
 use meridian_admin::readiness::plan_evacuation;
 use meridian_admin::types::{
     AddRegionRequest, EvacuateRequest, FailRequest, FailbackRequest, FillRequest, RegionAdded,
-    RegionsQuery, RemoveRegionRequest, RoleRequest, RoleSet,
+    RegionRemoved, RegionsQuery, RemoveRegionRequest, RoleRequest, RoleSet,
 };
 use meridian_admin::{Body, calls};
 use meridian_control::feature_level::Feature;
@@ -223,7 +223,12 @@ pub(in crate::admin) async fn run(
         }
         RegionCommand::Remove { region, force } => {
             let body = RemoveRegionRequest { force: *force };
-            cluster.send_change(&calls::remove_region(region, &body).verbatim(), Some(region)).await
+            let call = calls::remove_region(region, &body).verbatim();
+            let response = cluster.send_change(&call, Some(region)).await?;
+            if let Ok(removed) = RegionRemoved::from_json(&response) {
+                print_warnings(&removed.warnings);
+            }
+            Ok(response)
         }
         RegionCommand::Failback { region, force, write_regions } => {
             let body = FailbackRequest { force: *force };

@@ -145,8 +145,8 @@ async fn a_failback_waits_for_the_writes_of_a_region_that_died_during_its_own_fa
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_names_the_stopped_region_that_it_waits_for() {
+/// A cluster in which region 1 is Lost, and region 3, which has its table too, is stopped.
+async fn lost_beside_stopped() -> Cluster {
     // With five regions, the global group keeps its majority while two are silent.
     let cluster = Cluster::start(5).await;
     cluster.make_table().await;
@@ -163,6 +163,23 @@ async fn a_removal_names_the_stopped_region_that_it_waits_for() {
     cluster.node(3).context.options.switch.set(true);
     fail_reachable(&cluster, 1).await;
     cluster.node(1).context.options.switch.set(true);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forced_removal_warns_about_a_stopped_region() {
+    let cluster = lost_beside_stopped().await;
+    let node = cluster.node(2);
+    eventually("region 3 is silent", async || !node.context.is_region_alive("region-3")).await;
+    let removed = answered(async || node.regions.region_remove("region-1", true).await).await;
+    assert!(removed.warnings.concat().contains("no node of region-3 responds"), "{removed:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_names_the_stopped_region_that_it_waits_for() {
+    let cluster = lost_beside_stopped().await;
+    let node = cluster.node(2);
     let remove = async || node.regions.region_remove("region-1", false).await;
     eventually("the refusal names the region", async || {
         remove().await.unwrap_err().to_string().contains("no node of region-3 responds")
