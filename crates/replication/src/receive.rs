@@ -13,7 +13,8 @@ use crate::errors::ReceiveError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{CLOCK_SKEW_MS_MAX, Change, Hlc, NodeId, boxed};
-use meridian_control::global::RegionStatus;
+use meridian_control::global::operations::Kind;
+use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_geo::{Ack, ReplicationBatch};
 use meridian_partition::evaluator::ReplicatedOutcome;
 use meridian_partition::transact::{TokenRecord, Transact};
@@ -141,6 +142,7 @@ fn leader_hint(node: &NodeContext, batch: &ReplicationBatch) -> Option<NodeId> {
 fn may_be_stranded(node: &NodeContext, batch: &ReplicationBatch) -> bool {
     let global = node.control.global_state();
     let region = global.region_numbered(batch.region.number);
+    let region = region.filter(|(name, _)| !may_have_returned(node, &global, name));
     batch.late
         || region.is_some_and(|(name, record)| match record.status {
             RegionStatus::Lost | RegionStatus::Recovering => true,
@@ -154,6 +156,15 @@ fn may_be_stranded(node: &NodeContext, batch: &ReplicationBatch) -> bool {
                 })
             }
         })
+}
+
+/// Whether the failback of a region has fenced its handover here, and `global` does not show the outcome yet. Traffic
+/// may already have returned to the region, and the failback has delivered the stranded writes before the fence.
+fn may_have_returned(node: &NodeContext, global: &GlobalState, region: &str) -> bool {
+    let Some(record) = global.regions().get(region) else { return false };
+    let fence = node.catalog().state().handover_fences().get(region).copied();
+    fence.is_some_and(|fence| fence >= record.handover.epoch)
+        && global.running_operation(region, Kind::Failback).is_some()
 }
 
 async fn commit_tokens(

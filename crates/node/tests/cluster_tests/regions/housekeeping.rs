@@ -11,6 +11,7 @@ use meridian_base::{
 };
 use meridian_geo::ReplicationBatch;
 use meridian_model::{AttributeValue, Key};
+use meridian_node::Node;
 use meridian_partition::Consumer;
 use meridian_partition::logs::findings;
 use meridian_replica::partitions::pipeline::InternalRequest;
@@ -97,8 +98,72 @@ async fn a_held_note_is_visible_to_the_leader_and_needs_no_entry_beside_a_write(
     cluster.stop().await;
 }
 
-fn encoded_key(key: &str) -> Vec<u8> {
+pub(super) fn encoded_key(key: &str) -> Vec<u8> {
     Key { partition: AttributeValue::S(key.to_owned()), sort: None }.encode().into_bytes()
+}
+
+pub(super) struct Deletion<'a> {
+    key: &'a str,
+    hlc: Hlc,
+    commit_ms: u64,
+}
+
+impl<'a> Deletion<'a> {
+    /// Its commit time stays recent however long the process stalls.
+    pub(super) fn recent(key: &'a str, now_ms: u64) -> Self {
+        Deletion { key, hlc: Hlc::from_ms(now_ms + 100), commit_ms: now_ms + 600_000 }
+    }
+}
+
+/// Makes region 2 receive the first batch of a chain from a partition of region 1.
+pub(super) async fn receive_deletions(
+    cluster: &Cluster,
+    partition: PartitionId,
+    deletions: &[Deletion<'_>],
+) {
+    let sender = cluster.node(1);
+    let table = sender.table("t").unwrap().id;
+    let region = sender.context.region_id().unwrap();
+    let link = sender.replication.regions.targets(table)[0].link;
+    let incarnation = Incarnation(1);
+    let changes = Vec::from_iter(deletions.iter().map(|deletion| Change {
+        key: encoded_key(deletion.key),
+        image: None,
+        version: Version { hlc: deletion.hlc, region },
+        base: VersionVector::default(),
+        origin: Origin { region, partition, incarnation, position: Position(1) },
+        cause: Cause::Write,
+        commit_ms: deletion.commit_ms,
+    }));
+    let batch = ReplicationBatch {
+        table,
+        region,
+        partition,
+        incarnation,
+        start: Vec::new(),
+        end: None,
+        after: Position(0),
+        upto: Position(2),
+        changes,
+        closed: None,
+        stable: Hlc(0),
+        late: false,
+        sent_ms: sender.now_ms(),
+    };
+    let payload = SequencedBatch { chain: 1, number: 0, tokens: Vec::new(), batch, link }.encode();
+    answered(async || receive(&cluster.node(2).replication, &payload).await).await;
+}
+
+/// The encoded keys of the writes that a node has recorded as stranded.
+pub(super) fn stranded_keys(node: &Node) -> Vec<Vec<u8>> {
+    let view = node.context.engine.view().unwrap();
+    let mut stranded = Vec::new();
+    for partition in &node.table("t").unwrap().partitions {
+        let spec = node.context.hosting.spec(*partition).unwrap();
+        let records = findings::stranded(view.as_ref(), &spec, 0, 100).unwrap();
+        stranded.extend(records.into_iter().map(|(_, record)| record.key));
+    }
+    stranded
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -107,56 +172,16 @@ async fn an_old_change_that_is_only_resent_does_not_make_its_batch_late() {
     cluster.put(1, "resent", "newer").await;
     cluster.shows(2, "resent", "newer").await;
     let sender = cluster.node(1);
-    let receiver = cluster.node(2);
-    let table = sender.table("t").unwrap().id;
-    let region = sender.context.region_id().unwrap();
-    let link = sender.replication.regions.targets(table)[0].link;
     // The receiver has never heard of these partitions, as if their leaders had sent to another node before.
     let send = async |partition: PartitionId, old_key: &str, old_version: Hlc, recent_key: &str| {
-        let incarnation = Incarnation(1);
-        let delete = |key: &str, hlc: Hlc, commit_ms: u64| Change {
-            key: encoded_key(key),
-            image: None,
-            version: Version { hlc, region },
-            base: VersionVector::default(),
-            origin: Origin { region, partition, incarnation, position: Position(1) },
-            cause: Cause::Write,
-            commit_ms,
-        };
         let now_ms = sender.now_ms();
-        let old = delete(old_key, old_version, now_ms - 9_000);
-        // This commit time stays recent however long the process stalls.
-        let recent = delete(recent_key, Hlc::from_ms(now_ms + 100), now_ms + 600_000);
-        let batch = ReplicationBatch {
-            table,
-            region,
-            partition,
-            incarnation,
-            start: Vec::new(),
-            end: None,
-            after: Position(0),
-            upto: Position(2),
-            changes: vec![old, recent],
-            closed: None,
-            stable: Hlc(0),
-            late: false,
-            sent_ms: now_ms,
-        };
-        let payload =
-            SequencedBatch { chain: 1, number: 0, tokens: Vec::new(), batch, link }.encode();
-        answered(async || receive(&receiver.replication, &payload).await).await;
+        let old = Deletion { key: old_key, hlc: old_version, commit_ms: now_ms - 9_000 };
+        receive_deletions(&cluster, partition, &[old, Deletion::recent(recent_key, now_ms)]).await;
     };
     send(PartitionId(9_000), "resent", Hlc(1), "recent").await;
     send(PartitionId(9_001), "stranded", Hlc::from_ms(sender.now_ms() + 100), "other").await;
 
-    let view = receiver.context.engine.view().unwrap();
-    let mut stranded = Vec::new();
-    for partition in &receiver.table("t").unwrap().partitions {
-        let spec = receiver.context.hosting.spec(*partition).unwrap();
-        let records = findings::stranded(view.as_ref(), &spec, 0, 100).unwrap();
-        stranded.extend(records.into_iter().map(|(_, record)| record.key));
-    }
-    drop(view);
+    let stranded = stranded_keys(cluster.node(2));
     assert!(stranded.contains(&encoded_key("stranded")), "{stranded:?}");
     assert!(!stranded.contains(&encoded_key("recent")), "{stranded:?}");
     cluster.stop().await;

@@ -1,6 +1,7 @@
 //! Operations on regions whose command or executor stops.
 
 use super::handover::deliver_deletion;
+use super::housekeeping::{Deletion, encoded_key, receive_deletions, stranded_keys};
 use super::region_members::{await_takeover, empty_node};
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, definition, eventually, get, pause_replication,
@@ -8,9 +9,9 @@ use crate::cluster_tests::harness::testing::{
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{OperationState, RegionState};
 use meridian_api::backend::Backend;
-use meridian_base::GroupId;
+use meridian_base::{GroupId, PartitionId};
 use meridian_control::global::RegionStatus;
-use meridian_control::global::operations::{Kind, Selection};
+use meridian_control::global::operations::{Failback, Kind, Selection, Work};
 use meridian_node::Node;
 use meridian_node::admin::inspect::status;
 use meridian_node::admin::operations::cancel_operation;
@@ -89,7 +90,7 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
         (true, 1, (RegionStatus::Active, 4))
     );
 
-    // A node that has not seen the end of the failback yet records a returned write as late.
+    // Without a fence, a node that has not seen the end of the failback yet records a returned write as late.
     let restored_ms = || node.context.control.global_state().regions()[REGION].restored_ms.unwrap();
     let has_propagated = || node.now_ms() > restored_ms() + FAILBACK_PROPAGATION_MS_MAX;
     eventually("the clock has advanced", async || node.now_ms() > restored_ms()).await;
@@ -108,6 +109,40 @@ async fn an_interrupted_failback_completes_and_keeps_its_stranded_writes() {
     node.context.notices.add_abandoned([(REGION.into(), restored_ms())].into());
     assert_eq!(answered(failback).await.epoch, next.epoch + 1);
     assert!(answered(failback).await.unchanged);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_is_not_stranded_while_the_receiver_awaits_the_outcome_of_a_failback() {
+    let cluster = Cluster::global_table(2).await;
+    let node = cluster.node(2);
+    answered(async || node.regions.region_fail(REGION, None, true).await).await;
+    // This execution never completes the failback, which looks the same to a receiver as an outdated global state.
+    let execution = node.replication.start_execution();
+    let work = Failback { force: false, stranded_since_ms: 0, away_since_ms: None };
+    let begin = node.replication.begin_command(&execution, REGION, Work::Failback(work));
+    eventually("the failback is running", async || {
+        let _ = node.context.control.global(&begin).await;
+        node.context.control.global_state().running_operation(REGION, Kind::Failback).is_some()
+    })
+    .await;
+    let is_stranded = async |key: &str| {
+        let deletion = Deletion::recent(key, node.now_ms());
+        receive_deletions(&cluster, PartitionId(9_000), &[deletion]).await;
+        stranded_keys(node).contains(&encoded_key(key))
+    };
+    assert!(is_stranded("before the fence").await);
+
+    // An attempt fails if the region cancels the handover before the write arrives.
+    eventually("a write after the fence is not stranded", async || {
+        let epoch = node.context.control.global_state().regions()[REGION].handover.epoch;
+        let fence =
+            meridian_control::region::Command::FenceHandover { region: REGION.into(), epoch };
+        let key = format!("returned {}", node.now_ms());
+        node.context.propose_to_region(&fence).await.is_ok() && !is_stranded(&key).await
+    })
+    .await;
+    drop(execution);
     cluster.stop().await;
 }
 
