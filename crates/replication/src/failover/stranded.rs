@@ -30,7 +30,7 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of partitions that are queried concurrently.
 const CONCURRENT_QUERIES_MAX: usize = 256;
 /// The clock skew that is tolerated when stranded writes are attributed to a failback.
-const CLOCK_SKEW_MS_MAX: u64 = 1_000;
+pub(super) const CLOCK_SKEW_MS_MAX: u64 = 1_000;
 /// How much later than the routers another region may learn that a failback has ended.
 pub const FAILBACK_PROPAGATION_MS_MAX: u64 = 2_000;
 

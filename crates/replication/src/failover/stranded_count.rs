@@ -4,7 +4,7 @@
 
 use crate::context::Replication;
 use crate::failover::drain_proof::other_active_regions;
-use crate::failover::stranded::shared_tables;
+use crate::failover::stranded::{CLOCK_SKEW_MS_MAX, shared_tables};
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::StrandedTables;
 use meridian_base::boxed;
@@ -54,10 +54,20 @@ fn arrival_period(history: &History, outage: &Outage) -> Range<u64> {
     let earlier = others().filter(|it| it.began_ms < outage.began_ms);
     let mut start = earlier.filter_map(|it| it.ended_ms()).fold(outage.restored_ms, u64::max);
     if outage.was_witnessed() {
-        start = start.max(outage.began_ms.saturating_sub(DETECTION_MS_MAX));
+        let noticed_ms = outage.began_ms.saturating_sub(DETECTION_MS_MAX);
+        // The list tolerates a skew before its start, which must not reach back into the drain.
+        let drained_ms = proven_drain_ms(outage).map(|ms| ms.saturating_add(CLOCK_SKEW_MS_MAX));
+        start = start.max(drained_ms.unwrap_or(noticed_ms));
     }
     let later = others().map(|it| it.began_ms).filter(|began_ms| *began_ms > outage.began_ms);
     start..later.min().unwrap_or(u64::MAX).max(outage.ended_ms().unwrap_or(0))
+}
+
+/// The end of the drain by which the traffic left, if it did not leave by a failure. The region's earlier writes may
+/// have been delayed, but each had arrived before the traffic moved.
+fn proven_drain_ms(outage: &Outage) -> Option<u64> {
+    let evacuated_ms = outage.evacuated_ms.filter(|_| outage.is_planned())?;
+    outage.lost_ms.is_none_or(|lost_ms| lost_ms >= evacuated_ms).then_some(evacuated_ms)
 }
 
 #[cfg(test)]
@@ -93,6 +103,20 @@ mod tests {
         let second = witnessed("a", RESTORED_MS, 400_000);
         let found = first_arrival(&[&listed, &other, &first, &second]);
         assert_eq!(found, first.began_ms - DETECTION_MS_MAX);
+    }
+
+    #[test]
+    fn a_failback_omits_the_delayed_writes_that_an_evacuation_has_waited_for() {
+        let mut evacuation = witnessed("a", RESTORED_MS, 300_000);
+        evacuation.drain_began_ms = Some(300_000);
+        evacuation.evacuated_ms = Some(304_000);
+        assert_eq!(first_arrival(&[&evacuation]), 304_000 + CLOCK_SKEW_MS_MAX);
+
+        let failover = witnessed("a", RESTORED_MS, 200_000);
+        assert_eq!(first_arrival(&[&failover, &evacuation]), 200_000 - DETECTION_MS_MAX);
+
+        evacuation.observations.get_mut("router").unwrap().departure = Some("silent".to_owned());
+        assert_eq!(first_arrival(&[&evacuation]), 300_000 - DETECTION_MS_MAX);
     }
 
     #[test]
