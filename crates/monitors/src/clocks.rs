@@ -18,7 +18,7 @@ pub use hold::ClockHold;
 use futures_util::future::join_all;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{CLOCK_SKEW_MS_MAX, Clock, NodeId};
-use meridian_replica::clock::signed_difference_ms;
+use meridian_replica::clock::{NodeClock, signed_difference_ms};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::transfer_all_leaderships;
 use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
@@ -178,16 +178,38 @@ enum Outcome {
     Agreed,
 }
 
+/// The offsets of the peers that respond, by region.
+async fn query_peers(
+    node: &NodeContext,
+    peers_by_region: &BTreeMap<String, BTreeSet<NodeId>>,
+) -> BTreeMap<String, Vec<ClockOffset>> {
+    let queried = peers_by_region.iter().map(async |(region, nodes)| {
+        let offsets = join_all(nodes.iter().map(|other| measure_offset(node, *other))).await;
+        (region.clone(), offsets.into_iter().flatten().collect::<Vec<ClockOffset>>())
+    });
+    join_all(queried).await.into_iter().collect()
+}
+
+/// The offset of this node's wall clock, and the result of a query of the other clocks. If the wall clock steps during
+/// the query, both are read once more, because the other clocks may have taken the same step.
+async fn read_with_own_clock<F: Future>(
+    clock: &NodeClock,
+    query: impl Fn() -> F,
+) -> (ClockOffset, F::Output) {
+    let mut ahead_ms = clock.wall_ahead_ms();
+    let mut reported = query().await;
+    if clock.wall_ahead_ms().abs_diff(ahead_ms) > CLOCK_SKEW_MS_MAX {
+        ahead_ms = clock.wall_ahead_ms();
+        reported = query().await;
+    }
+    (ClockOffset { ahead_ms, uncertainty_ms: 0 }, reported)
+}
+
 /// Compares the clocks once, and adjusts the node's time if it is wrong.
 async fn compare_clocks(node: &NodeContext, hold: &ClockHold) -> Outcome {
     let peers_by_region = peers_by_region(node);
-    let own = ClockOffset { ahead_ms: node.clock.wall_ahead_ms(), uncertainty_ms: 0 };
-    let queried = peers_by_region.iter().map(async |(region, nodes)| {
-        let offsets = join_all(nodes.iter().map(|other| measure_offset(node, *other))).await;
-        (region, offsets.into_iter().flatten().collect::<Vec<ClockOffset>>())
-    });
-    let mut reported: BTreeMap<&String, Vec<ClockOffset>> =
-        join_all(queried).await.into_iter().collect();
+    let (own, mut reported) =
+        read_with_own_clock(&node.clock, || query_peers(node, &peers_by_region)).await;
     let responses: Vec<ClockOffset> = reported.values().flatten().copied().collect();
     let region = &node.options.region;
     let is_alone = peers_by_region.get(region).is_none_or(BTreeSet::is_empty);
@@ -307,6 +329,25 @@ mod tests {
         assert_eq!(of(&[0, -54_000], &[&[-54_001], &[]]), -54_000, "another region breaks a tie");
         assert_eq!(of(&[0, 54_000], &[&[1], &[]]), 0, "the neighbor is wrong");
         assert_eq!(of(&[0, 54_000], &[&[30_000], &[]]), 0, "no two clocks agree");
+    }
+
+    struct Stopped;
+
+    impl Clock for Stopped {
+        fn now_ms(&self) -> u64 {
+            1_000_000
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_step_of_all_clocks_during_the_query_leaves_them_in_agreement() {
+        let clock = NodeClock::new(Arc::new(Stopped));
+        let query = || {
+            clock.set_fault(600_000);
+            std::future::ready(reported(600_000))
+        };
+        let (own, other) = read_with_own_clock(&clock, query).await;
+        assert_eq!(own.ahead_ms, other.ahead_ms);
     }
 
     #[test]

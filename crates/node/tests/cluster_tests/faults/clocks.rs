@@ -39,7 +39,6 @@ async fn one_wrong_clock_stamps_nothing_and_leads_nothing_until_it_is_right() {
 async fn clocks_that_are_set_right_together_are_followed() {
     let region = Region::start(EngineKind::Memory).await;
     region.pass(MINUTES).await;
-    // A comparison that spans the step finds the node's own reading wrong, until the next comparison.
     eventually("no clock is wrong", async || {
         region.nodes.values().all(|node| !node.context.clock.is_wrong())
     })
