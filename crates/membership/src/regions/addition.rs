@@ -154,6 +154,7 @@ impl RegionOperations {
             state: RegionState::Active,
             nodes: self.node.control.global_state().nodes_of(region).map(|(id, _)| id.0).collect(),
             tables,
+            strong_tables: strong_tables_of(&after, region),
             warnings,
             used_node_ids,
             operation: (fills && global.has_conditional_commands())
@@ -464,6 +465,14 @@ impl RegionOperations {
         }
         false
     }
+}
+
+/// The strong tables of which a region has or should have a replica or the witness.
+fn strong_tables_of(global: &GlobalState, region: &str) -> Vec<String> {
+    let joined = global
+        .strong_tables()
+        .filter(|(_, table, strong)| table.status_in(region).is_some() && strong.admits(region));
+    joined.map(|(name, ..)| name.clone()).collect()
 }
 
 /// The callers that are waiting to join.

@@ -111,6 +111,9 @@ pub struct RegionAdded {
     pub nodes: Vec<u64>,
     /// The tables of the replaced region. Below feature level 3, null unless this call removed it.
     pub tables: Option<Vec<String>>,
+    /// The strong tables that the region's nodes join by themselves, which may not have finished yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub strong_tables: Vec<String>,
     #[serde(default)]
     pub warnings: Vec<String>,
     /// The nodes that cannot join because their ids were used before.

@@ -300,13 +300,20 @@ async fn add(
 }
 
 fn added_output(response: &RegionAdded, tables: &Value) -> anyhow::Result<Value> {
-    let RegionAdded { region, nodes, used_node_ids, .. } = response;
+    let RegionAdded { region, nodes, used_node_ids, strong_tables, .. } = response;
     if !used_node_ids.is_empty() {
         bail!(
             "{region} has the nodes {nodes:?}, but {used_node_ids:?} did not join: see the warnings above"
         );
     }
-    Ok(json!({"region": region, "nodes": nodes, "tables": tables}))
+    let mut output = json!({"region": region, "nodes": nodes, "tables": tables});
+    if !strong_tables.is_empty() {
+        errln!(
+            "{region} copies its strong tables by itself; `meridian admin operations` shows those that are unfinished"
+        );
+        output["strong_tables"] = json!(strong_tables);
+    }
+    Ok(output)
 }
 
 /// Waits until the voters of the global group are redistributed over the regions. Until then, the loss of one region

@@ -79,7 +79,8 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
     put(&survivor, "meanwhile", "in 2").await;
 
     let new = empty_node(11, "region-1", &survivor).await;
-    admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
+    let added = admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
+    assert_eq!(added["strong_tables"][0], "t", "{added}");
     cluster.nodes.push(Arc::clone(&new));
     await_joined(&cluster.nodes).await;
     await_voters(&cluster.nodes, [1, 1, 1]).await;
