@@ -139,6 +139,11 @@ async fn entries(node: &Node) -> Vec<Entry> {
     let global = node.context.control.global_state();
     let mut entries = catalog::entries(node);
     entries.retain(|it| is_recent(node, &it.operation));
+    let mut checks = Vec::new();
+    for entry in entries.iter_mut().filter(|it| it.kind == Kind::Convert) {
+        checks.push(tables::note_quorum_loss(node, entry));
+    }
+    join_all(checks).await;
     entries.extend(global.drills().lease.as_ref().map(|lease| drill::lease_entry(node, lease)));
     entries.extend(
         join_all(global.operations().iter().map(|it| members::region_entry(node, it))).await,

@@ -21,7 +21,7 @@ use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::{Scope, observe_region};
 
-const IS_STRONG: &str = "the table is strongly consistent; UpdateTable returns it to one region";
+const IS_STRONG: &str = "the table is strongly consistent; while it has a majority, UpdateTable returns it to one region";
 const HAS_LEFT: &str =
     "the table is leaving the other regions for good; convert it again afterwards";
 

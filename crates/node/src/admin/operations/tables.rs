@@ -3,12 +3,18 @@
 //! Tested by `cluster_tests/cancellation`.
 
 use super::entry::{Cancellation, Entry, Kind, Measure, StallWatch, past_point_of_no_return};
+use crate::node::Node;
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{IndexRecord, RegionState, TableRecord};
 use meridian_control::strong::Phase;
 use meridian_control::table::{IndexStatus, ReplicaStatus, TableStatus};
 use meridian_replication::global_tables::conversions::Conversion;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// How long the list waits for the other regions to tell whether a strong table has lost its quorum.
+const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn table_entries(
     state: &RegionState,
@@ -60,6 +66,28 @@ fn conversion_entry(state: &RegionState, table: &TableRecord) -> Option<Entry> {
     let entry = Entry::new(Kind::Convert, state.name(), &table.name, progress, cancellation);
     // One region does not see the progress of the others, so it must not undo their work.
     Some(entry.with_watch(StallWatch { aborts_at_deadline: false, ..watch }))
+}
+
+/// Corrects the entry of a strong table that can never commit again, which neither a cancellation nor a reversal helps.
+pub(super) async fn note_quorum_loss(node: &Node, entry: &mut Entry) {
+    let state = node.context.control.region_state();
+    let id = entry.watch.as_ref().and_then(|watch| watch.table);
+    let Some(table) = id.and_then(|id| state.table_by_id(id)) else { return };
+    let global = node.context.control.global_state();
+    // Only the removal of nodes loses a quorum permanently, so other conversions cost no requests.
+    let has_removed_nodes = global.nodes().values().any(|it| it.state.is_removed());
+    if !has_removed_nodes || table.strong().is_some_and(|it| it.phase == Phase::Abandoned) {
+        return;
+    }
+    let loss = rt::timeout(QUORUM_LOSS_TIMEOUT, node.replication.quorum_loss(table)).await;
+    if matches!(loss, Ok(Some(_))) {
+        entry.operation.progress = "the change cannot finish".to_owned();
+        entry.cancellation = Err(
+            "a partition has permanently lost its majority: copy the items if a region can still read them, and delete \
+             the table with DeleteTable"
+                .to_owned(),
+        );
+    }
 }
 
 fn index_entry(

@@ -19,6 +19,7 @@ use meridian_membership::recovery::rollback::CheckError;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::NodeOptions;
 use meridian_node::StartError;
+use meridian_node::admin::operations::list_operations;
 use meridian_partition::{Action, Returns, Write};
 use meridian_placement::planner::passes::global_voters;
 use meridian_placement::strong::members::check_quorum;
@@ -209,6 +210,11 @@ async fn a_table_whose_home_is_rebuilt_during_its_conversion_can_be_deleted() {
     admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
     cluster.nodes.push(Arc::clone(&new));
     eventually("the rebuilt region has the table", async || new.table("t").is_some()).await;
+    eventually("the operation advises the deletion", async || {
+        let listed = list_operations(&new).await.operations;
+        listed.iter().any(|it| !it.cancellable && it.progress.contains("DeleteTable"))
+    })
+    .await;
     eventually("the table is deleted", async || {
         let _ = new.delete_table("t").await;
         cluster.nodes.iter().all(|node| node.table("t").is_none())
