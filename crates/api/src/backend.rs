@@ -312,10 +312,13 @@ pub trait Backend: Send + Sync {
     /// Begins to convert a strong table back to a regional table in this region.
     async fn make_regional(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError>;
 
-    /// Whether a strong table has permanently lost its majority, so that it cannot be made regional before it is
-    /// deleted.
-    async fn has_lost_quorum(&self, _table: &TableRecord) -> bool {
-        false
+    /// Starts deleting a strong table that has permanently lost its majority, and so cannot be made regional first.
+    /// Returns the table with status DELETING, or `None` for any other table, which stays unchanged.
+    async fn abandon_table(
+        &self,
+        _table: &TableRecord,
+    ) -> Result<Option<Arc<TableRecord>>, ChangeError> {
+        Ok(None)
     }
 
     /// Returns the names of the keys that `KMSMasterKeyId` chooses among.

@@ -299,8 +299,13 @@ impl Backend for Node {
         Ok(with_status(&*self.context.record(name)?, TableStatus::Updating))
     }
 
-    async fn has_lost_quorum(&self, table: &TableRecord) -> bool {
-        self.replication.quorum_loss(table).await.is_some()
+    async fn abandon_table(
+        &self,
+        table: &TableRecord,
+    ) -> Result<Option<Arc<TableRecord>>, ChangeError> {
+        let Some(loss) = self.replication.quorum_loss(table).await else { return Ok(None) };
+        self.replication.abandon(table, loss).await?;
+        Ok(Some(with_status(table, TableStatus::Deleting)))
     }
 
     fn key_names(&self) -> Vec<String> {
@@ -487,10 +492,6 @@ impl Backend for Node {
 
     async fn delete_table(&self, name: &str) -> Result<Arc<TableRecord>, ChangeError> {
         let table = self.context.record(name)?;
-        if let Some(loss) = self.replication.quorum_loss(&table).await {
-            self.replication.abandon(&table, loss).await?;
-            return Ok(with_status(&table, TableStatus::Deleting));
-        }
         self.replication.delete_table(&table).await?;
         let mut deleting =
             TableRecord { status: TableStatus::Deleting, ..TableRecord::clone(&table) };

@@ -17,11 +17,14 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
     let existing = backend.table(&name).ok_or_else(|| table_not_found_error(&name))?;
-    if !backend.has_lost_quorum(&existing).await {
-        in_use::check_delete(&existing)?;
-        strong::check_delete(&existing)?;
-    }
-    let deleted = backend.delete_table(&name).await;
+    let deleted = match backend.abandon_table(&existing).await.transpose() {
+        Some(abandoned) => abandoned,
+        None => {
+            in_use::check_delete(&existing)?;
+            strong::check_delete(&existing)?;
+            backend.delete_table(&name).await
+        }
+    };
     let table = deleted.map_err(|error| match error {
         // The table's only other replicas are still being backfilled.
         ChangeError::Region(Refusal::InUse { status: TableStatus::Updating })

@@ -17,6 +17,7 @@ use meridian_api::backend::{Backend, BackendError, Consistency};
 use meridian_base::NodeId;
 use meridian_membership::recovery::rollback::CheckError;
 use meridian_model::{AttributeValue, Key};
+use meridian_node::Node;
 use meridian_node::NodeOptions;
 use meridian_node::StartError;
 use meridian_node::admin::operations::list_operations;
@@ -149,6 +150,12 @@ async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
     cluster.stop().await;
 }
 
+/// Tries to abandon the table. Returns whether the node found that the table has lost its quorum.
+async fn abandon(node: &Node) -> bool {
+    let Some(table) = node.table("t") else { return false };
+    !matches!(node.abandon_table(&table).await, Ok(None))
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_can_be_deleted() {
     let _permit = super::admit_large_cluster().await;
@@ -165,7 +172,7 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     })
     .await;
     cluster.put(1, "k", "v").await;
-    assert!(survivor.delete_table("t").await.is_err());
+    assert!(!abandon(&survivor).await && survivor.delete_table("t").await.is_err());
 
     eventually("the global group needs no other region", async || {
         global_voters(&survivor.context) == ([1, 2, 3].map(NodeId).into(), true)
@@ -178,7 +185,7 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
     eventually("the table is deleted", async || {
         for node in &cluster.nodes {
-            let _ = node.delete_table("t").await;
+            abandon(node).await;
         }
         survivor.table("t").is_none() && survivor.context.control.global_state().tables().is_empty()
     })
@@ -195,7 +202,7 @@ async fn a_table_whose_home_is_rebuilt_during_its_conversion_can_be_deleted() {
     begin_conversion(cluster.node(1)).await;
     eventually("region 2 has learners", async || survivor.context.hosting.partitions().len() == 2)
         .await;
-    assert!(!survivor.has_lost_quorum(&survivor.table("t").unwrap()).await);
+    assert!(!abandon(&survivor).await);
     eventually("the global group survives a region", async || {
         global_voters(&survivor.context) == ([1, 2, 3].map(NodeId).into(), true)
     })
@@ -204,7 +211,7 @@ async fn a_table_whose_home_is_rebuilt_during_its_conversion_can_be_deleted() {
     cluster.nodes.remove(0).stop().await;
     third.context.tasks.set_suspended("global tables", false);
     fail(&survivor, 1).await;
-    assert!(!survivor.has_lost_quorum(&survivor.table("t").unwrap()).await, "it may return");
+    assert!(!abandon(&survivor).await, "it may return");
     admin(&survivor, AdminCall::RegionRemove { region: region(1), force: true }).await;
     let new = empty_node(11, "region-1", &survivor).await;
     admin(&survivor, AdminCall::RegionAdd { region: region(1), rebuild: true }).await;
@@ -216,7 +223,7 @@ async fn a_table_whose_home_is_rebuilt_during_its_conversion_can_be_deleted() {
     })
     .await;
     eventually("the table is deleted", async || {
-        let _ = new.delete_table("t").await;
+        abandon(&new).await;
         cluster.nodes.iter().all(|node| node.table("t").is_none())
             && new.context.control.global_state().tables().is_empty()
     })
