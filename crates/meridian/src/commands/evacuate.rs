@@ -208,4 +208,12 @@ mod tests {
         let page = result_page(&plan, &evacuation, &Traffic::default(), &Advice::of_command_line());
         assert!(!page.render(false).contains("No write was lost"));
     }
+
+    #[test]
+    fn only_a_warning_about_a_loss_changes_the_verdict() {
+        let warnings = vec!["do not stop the nodes of a".to_owned()];
+        let loss_warnings = Some(Vec::new());
+        let evacuation = Evacuation { warnings, loss_warnings, ..Evacuation::default() };
+        assert_eq!(evacuation.fate_of_writes(), "No write was lost.");
+    }
 }

@@ -308,6 +308,7 @@ impl Replication {
             epoch,
             kept_tables: Some(kept),
             warnings,
+            loss_warnings: Some(Vec::from_iter(work.warning.clone())),
             ..Evacuation::default()
         }
     }

@@ -76,14 +76,15 @@ pub struct Evacuation {
     pub handover: Option<HandoverOutcome>,
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// Those of the warnings that say that updates may be lost. Absent after an abort, and before release 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loss_warnings: Option<Vec<String>>,
 }
 
 impl Evacuation {
-    /// The warnings without the last one, if that only names the kept tables. Any other means that the target was
-    /// behind a third region.
+    /// The warnings that say that updates may be lost. If the node does not single them out, any warning may say that.
     pub fn loss_warnings(&self) -> &[String] {
-        let has_kept_tables = self.kept_tables.as_ref().is_some_and(|kept| !kept.is_empty());
-        &self.warnings[..self.warnings.len().saturating_sub(usize::from(has_kept_tables))]
+        self.loss_warnings.as_ref().unwrap_or(&self.warnings)
     }
 
     /// A sentence that says whether writes can have been lost.

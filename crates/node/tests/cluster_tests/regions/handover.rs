@@ -523,6 +523,7 @@ async fn an_evacuation_can_keep_regional_tables_and_asks_routers_to_hold_transac
         (&json!("Evacuated"), &json!(["t"]))
     );
     assert!(response["warnings"][0].as_str().unwrap().contains("do not stop"), "{response}");
+    assert_eq!(response["loss_warnings"], json!([]));
     put(cluster.node(1), "k", "served at home").await;
     assert_eq!(strong_get(cluster.node(1), "t", "k").await.as_deref(), Some("served at home"));
     let transaction = deposit("moved", &KEYS);
