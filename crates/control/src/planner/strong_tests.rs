@@ -339,6 +339,15 @@ fn the_commands_of_feature_level_4_match_their_samples() {
 }
 
 #[test]
+fn the_refusal_of_a_partial_reversal_matches_its_sample() {
+    let tables = vec!["orders".to_owned(), "stock".to_owned()];
+    let result: global::CommandResult =
+        Err(global::Refusal::UnfinishedConversion { tables, keeper: "a".to_owned() });
+    let sample = include_bytes!("../../samples/strong-global-results-1.bin");
+    check("strong-global-results-1", sample, &[result]);
+}
+
+#[test]
 fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
     for joined in 0..=REGIONS.len() {
         let mut global = cluster(FeatureLevel::LATEST);
