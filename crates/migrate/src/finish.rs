@@ -300,14 +300,17 @@ impl<'a> Takeover<'a> {
         Ok(())
     }
 
+    /// Fails unless the stream is the migration's. If an earlier attempt has disabled it, the source may have been
+    /// written since, so the tables must be compared.
     async fn check_stream(&self) -> anyhow::Result<()> {
         let source = tables::describe(&self.pair.source.service, &self.pair.source.name).await?;
-        let state = self.migration.state();
+        let mut state = self.migration.state();
         ensure!(
             source.stream().map_or(state.disabled_stream, |(arn, _)| arn == state.stream),
             "the source may have been written since its stream was disabled, so the stream may be \
              incomplete; run the command again without --disable-stream"
         );
+        state.needs_comparison |= source.stream().is_none();
         Ok(())
     }
 

@@ -151,6 +151,24 @@ def test_a_write_after_the_end_fails_a_repeated_migration(program, folder, endpo
         assert ("differ now" if proof else "has been written since") in refusal(done)
 
 
+@pytest.mark.soak
+def test_a_stream_that_a_failed_finish_disabled_proves_nothing(program, folder, endpoint, held):
+    create_table(endpoint, "orders", **stream())
+    proxy = Proxy(endpoint, held, fault_rate=0)
+    migrate = Migrate(program, folder, proxy.url, endpoint, "orders=copy")
+    migrate.start()
+    migrate.wait_until_following()
+    migrate.kill()
+    denied = error("AccessDeniedException")
+    proxy.intercept = lambda operation, *_: operation == "DescribeContinuousBackups" and denied
+    assert "--without-recovery" in refusal(migrate.finish("--disable-stream"))
+
+    fill(endpoint, "orders", items(1))
+    assert "differ" in refusal(migrate.finish("--disable-stream", "--without-recovery"))
+    fill(endpoint, "copy", items(1))
+    assert result(migrate.finish("--disable-stream", "--without-recovery"))["compared_items"] == 1
+
+
 @pytest.mark.ci
 def test_a_write_during_the_proof_finishes_no_table(program, folder, endpoint, held):
     for table in "orders", "quiet":
