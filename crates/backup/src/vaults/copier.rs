@@ -203,7 +203,7 @@ async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(
     let bulk = archive
         .objects_of_copy(vault, backup.id)?
         .with_storage_class(archive.storage_class_of(vault));
-    let stored = BTreeSet::from_iter(target.list("").await?);
+    let mut stored = BTreeSet::from_iter(target.list("").await?);
     let meta_name = ObjectName::Meta { at_ms: backup.at_ms };
     if stored.contains(&meta_name) && verify(&target, backup.at_ms).await.is_ok() {
         return Ok(());
@@ -213,6 +213,8 @@ async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(
         found.ok_or_else(|| CopyError::Archive(source.missing_object_error(&meta_name)))?;
     // This creates the data key in the default storage class, before `bulk` looks for one.
     target.seal(&meta_name, Vec::new()).await?;
+    let unreadable = target.with_lost_key().await?;
+    stored.retain(|name| !unreadable.contains(name));
 
     let mut names: Vec<ObjectName> = parts.iter().flat_map(|part| &part.names).copied().collect();
     let wanted: Vec<ObjectName> =
@@ -242,7 +244,7 @@ async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(
     if let Some(name) = names.iter().find(|name| !stored.contains(name)) {
         return Err(target.missing_object_error(name).into());
     }
-    if !stored.contains(&meta_name) {
+    if !stored.contains(&meta_name) || unreadable.contains(&meta_name) {
         let local_settings = CopyOrigin::of(backup)
             .add_to_settings(meta.local_settings.clone(), archive.node.feature_level());
         target

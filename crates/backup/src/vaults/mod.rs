@@ -6,7 +6,7 @@
 //!
 //! - The meta object of a copy is written last and deleted first. A copy without one is not listed.
 //! - Its data key is deleted last, because a later copy reuses the objects that the vault refuses to delete.
-//! - Copying overwrites and deletes nothing in a vault.
+//! - Copying deletes nothing in a vault, and overwrites only the objects whose data key is lost.
 //! - A copy is recorded as complete only after the vault has listed all its objects.
 //! - A vault that fails or hangs delays only its own copies.
 //!

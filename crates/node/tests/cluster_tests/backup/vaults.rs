@@ -2,7 +2,7 @@
 
 use crate::cluster_tests::backup::archive::{Content, content};
 use crate::cluster_tests::backup::backups::{begin_backup, is_available};
-use crate::cluster_tests::backup::catalogue::restored;
+use crate::cluster_tests::backup::catalogue::{from, restored};
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
@@ -179,6 +179,43 @@ async fn a_copy_is_reported_only_while_the_vault_has_it() {
         backups(survivor).await[0].vaults == ["far"]
     })
     .await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_copy_replaces_the_objects_whose_data_key_is_lost() {
+    let vault = Arc::new(FaultyStore::new());
+    let region = cluster(7, &vault).await;
+    let node = region.node(1);
+    let written = fill(node).await;
+    let backup = back_up(node, "one").await;
+    let is_copied = async || backups(node).await[0].vaults == ["far"];
+    request_copy(node, backup).await;
+    eventually("the copy is complete", &is_copied).await;
+
+    for name in vault.names_in_copies("/keys/").await {
+        vault.lose(&name).await;
+    }
+    // The first attempt creates a new key, which must not hide the loss from the next.
+    vault.set(Fault::Rejects("/watermark"));
+    eventually("an attempt fails", async || {
+        let listed = backups(node).await.remove(0);
+        if listed.copying_to.is_empty() {
+            request_copy(node, backup).await;
+        }
+        listed.copy_error.is_some()
+    })
+    .await;
+    vault.set(Fault::None);
+    eventually("the copy is complete again", &is_copied).await;
+
+    let copy = ArchivedSource {
+        is_backup: true,
+        vault: Some("far".to_owned()),
+        ..from(&backup.0.to_string())
+    };
+    restored(node, copy, "again", None, RestoreKind::DefaultSettings).await;
+    assert_eq!(content(node, "again", &written).await, written);
     region.stop().await;
 }
 
