@@ -3,16 +3,18 @@
 //! Tested by `cluster_tests/backup/vaults.rs`.
 
 use super::error::VaultError;
-use super::verify;
+use super::{is_complete, verify};
 use crate::archive::Archive;
 use crate::objects::{ObjectError, separate_damage};
 use futures_util::future::join_all;
-use meridian_archive::Subject;
+use meridian_archive::{ObjectName, Subject};
 use meridian_base::BackupId;
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, BackupRecord, Command, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_runtime as rt;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,6 +66,7 @@ async fn probe(archive: &Archive, vault: &str) -> Result<(), VaultError> {
 /// have been restarted with another location for the vault. Runs until it is cancelled.
 pub(super) async fn audit(archive: Arc<Archive>, vault: String) {
     let mut backoff = Backoff::new(BACKOFF_MIN, PROBE_INTERVAL);
+    let mut verified: BTreeMap<BackupId, u64> = BTreeMap::new();
     loop {
         let backups = match backups_to_audit(&archive, &vault).await {
             Ok(backups) => backups,
@@ -73,10 +76,14 @@ pub(super) async fn audit(archive: Arc<Archive>, vault: String) {
                 continue;
             }
         };
+        let earlier = std::mem::take(&mut verified);
         for backup in backups {
             // A copy that fails waits for the next round, so that it neither hides the others nor repeats their requests.
-            match audit_copy(&archive, &vault, backup).await {
-                Ok(()) => backoff.reset(),
+            match audit_copy(&archive, &vault, backup, earlier.get(&backup).copied()).await {
+                Ok(digest) => {
+                    verified.extend(digest.map(|digest| (backup, digest)));
+                    backoff.reset();
+                }
                 Err(error) => {
                     tracing::warn!(vault, backup = backup.0, %error, "cannot check a copy in a vault");
                     backoff.wait().await;
@@ -120,15 +127,23 @@ async fn backups_to_audit(archive: &Archive, vault: &str) -> Result<Vec<BackupId
     Ok(state.backups().filter(|it| it.is_in(vault) || is_stored(it)).map(|it| it.id).collect())
 }
 
-/// Looks only for the meta object of a recorded copy, which takes one request.
-async fn audit_copy(archive: &Archive, vault: &str, id: BackupId) -> Result<(), VaultError> {
+/// Returns the digest of a recorded copy's listing if the copy is complete. With that digest as `verified`, the next
+/// audit of an unchanged copy takes only one listing.
+async fn audit_copy(
+    archive: &Archive,
+    vault: &str,
+    id: BackupId,
+    verified: Option<u64>,
+) -> Result<Option<u64>, VaultError> {
     let backup = archive.node.control.region_state().all_backups().get(&id).cloned();
-    let Some(backup) = backup.filter(|it| !it.deleting) else { return Ok(()) };
+    let Some(backup) = backup.filter(|it| !it.deleting) else { return Ok(None) };
     let copy = archive.objects_of_copy(vault, id)?;
     if backup.is_in(vault) {
-        if copy.list("meta").await?.is_empty() {
-            archive.record_loss(vault, id).await?;
+        let digest = digest_of(&copy.list("").await?);
+        if verified == Some(digest) || is_complete(&copy, backup.at_ms).await? {
+            return Ok(Some(digest));
         }
+        archive.record_loss(vault, id).await?;
     } else if !backup.copies.contains_key(vault)
         && !backup.aborted_copies.contains_key(vault)
         && separate_damage(verify(&copy, backup.at_ms).await)?.is_ok()
@@ -138,5 +153,13 @@ async fn audit_copy(archive: &Archive, vault: &str, id: BackupId) -> Result<(), 
         let command = Command::Run(RunCommand::Copy { backup: id, vault: vault.to_owned() });
         archive.node.propose_to_region(&command).await?;
     }
-    Ok(())
+    Ok(None)
+}
+
+fn digest_of(names: &[ObjectName]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for name in names {
+        name.to_string().hash(&mut hasher);
+    }
+    hasher.finish()
 }

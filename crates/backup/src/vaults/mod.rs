@@ -23,7 +23,7 @@ use crate::restore::reading::backup_objects;
 use crate::store::{Store, is_denied, is_in_cold_storage};
 use error::VaultError;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use meridian_archive::{ObjectName, Subject};
+use meridian_archive::{ArchiveError, ObjectName, Subject};
 use meridian_base::{BackupId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, BackupRecord, Command, RunCommand};
@@ -152,7 +152,14 @@ async fn is_complete(objects: &Objects, at_ms: u64) -> Result<bool, ObjectError>
 /// Plans a restore from a copy, and fails unless the vault lists every object of that plan. Items are not read.
 #[boxed]
 async fn verify(copy: &Objects, at_ms: u64) -> Result<(), ObjectError> {
-    let found = backup_objects(copy, at_ms).await?;
+    let found = match backup_objects(copy, at_ms).await {
+        // Without its watermark, the child of a split appears to end at that split.
+        Err(ObjectError::Archive(ArchiveError::NotArchived { .. })) => {
+            let what = "a watermark is missing".to_owned();
+            return Err(ArchiveError::Damaged { object: copy.prefix(), offset: 0, what }.into());
+        }
+        found => found?,
+    };
     let (_, parts) = found.ok_or_else(|| copy.missing_object_error(&ObjectName::Meta { at_ms }))?;
     let stored = BTreeSet::from_iter(copy.list("").await?);
     let missing = parts.iter().flat_map(|part| &part.names).find(|name| !stored.contains(name));

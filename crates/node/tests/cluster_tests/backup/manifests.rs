@@ -30,6 +30,13 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 
 /// A region whose table `t` has items and a verified history, and its archive.
 async fn start(scrub_interval: Duration) -> (Region, Arc<FaultyStore>, Content) {
+    start_with_vault(scrub_interval, Arc::new(FaultyStore::new())).await
+}
+
+async fn start_with_vault(
+    scrub_interval: Duration,
+    vault: Arc<FaultyStore>,
+) -> (Region, Arc<FaultyStore>, Content) {
     let store = Arc::new(FaultyStore::new());
     let defaults = ArchiveOptions::new(store.clone(), MasterKey::new([7; 32]));
     let archive = ArchiveOptions {
@@ -38,7 +45,7 @@ async fn start(scrub_interval: Duration) -> (Region, Arc<FaultyStore>, Content) 
         ..defaults
     };
     let key = Arc::new(MasterKey::new([99; 32]).into());
-    let vault = Vault { store: Arc::new(FaultyStore::new()), key, storage_class: None };
+    let vault = Vault { store: vault, key, storage_class: None };
     let vaults = [("far".to_owned(), vault)].into();
     let region = Region::found_with_vaults(EngineKind::Memory, 7, archive, vaults).await;
     let written = fill(region.node(1)).await;
@@ -69,7 +76,8 @@ async fn remove(node: &Node, backup: BackupId) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
-    let (region, store, mut written) = start(Duration::MAX).await;
+    let vault = Arc::new(FaultyStore::new());
+    let (region, store, mut written) = start_with_vault(Duration::MAX, Arc::clone(&vault)).await;
     let node = region.node(1);
     enable_recovery(node, 1).await;
     write(node, &mut written, "before the split").await;
@@ -91,6 +99,14 @@ async fn a_manifest_copies_nothing_allows_a_split_and_outlives_the_history() {
 
     request_copy(node, backup).await;
     eventually("it is copied", async || copies(node).await == [backup.0]).await;
+    eventually("the copy is recorded", async || record(node, backup).is_in("far")).await;
+    let watermark = format!("/p{}/watermark", node.table("t").unwrap().partitions[0]);
+    vault.lose(&vault.names(&watermark).await[0]).await;
+    request_copy(node, backup).await;
+    eventually("a child's watermark is replaced", async || {
+        !vault.names(&watermark).await.is_empty() && record(node, backup).is_in("far")
+    })
+    .await;
     turn_off(&region).await;
     region.pass(2 * DAY_MS).await;
     eventually("the history has expired", async || {

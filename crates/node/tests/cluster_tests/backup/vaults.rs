@@ -183,6 +183,33 @@ async fn a_copy_is_reported_only_while_the_vault_has_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_audit_finds_a_copy_that_has_its_meta_object_but_lacks_a_chunk() {
+    let vault = Arc::new(FaultyStore::new());
+    let mut region = cluster(7, &vault).await;
+    fill(region.node(1)).await;
+    let backup = back_up(region.node(1), "one").await;
+    request_copy(region.node(1), backup).await;
+    eventually("every node lists the copy", async || {
+        region
+            .nodes
+            .values()
+            .all(|node| node.context.control.region_state().backups().any(|it| it.is_in("far")))
+    })
+    .await;
+
+    let chunks = vault.names("/base/").await;
+    vault.lose(chunks.iter().find(|it| it.as_ref().ends_with("/000000")).unwrap()).await;
+    let leader = region.region_leader().await;
+    region.stop_node(leader).await;
+    let survivor = region.nodes.values().next().unwrap();
+    eventually("a new leader finds the loss", async || {
+        backups(survivor).await[0].vaults.is_empty()
+    })
+    .await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_copy_replaces_the_objects_whose_data_key_is_lost() {
     let vault = Arc::new(FaultyStore::new());
     let region = cluster(7, &vault).await;
