@@ -17,6 +17,7 @@ use meridian_api::trace::Span;
 use meridian_base::codec::DecodeError;
 use meridian_base::{PartitionId, Position, TableId, boxed};
 use meridian_control::feature_level::Feature;
+use meridian_partition::Consumer;
 use meridian_partition::transact::Participant;
 use meridian_partition::vectors::SearchRequest;
 use meridian_routing::fencing::{Hold, Tokens};
@@ -226,6 +227,9 @@ impl Items {
         if matches!(request, ItemRequest::FenceJobs(..)) {
             return Box::pin(self.fence_jobs_here(hosted, request)).await;
         }
+        if matches!(request, ItemRequest::Replicate(..)) && self.lacks_stream_consumer(hosted) {
+            hosted.ensure_consumer(Consumer::Stream).await?;
+        }
         let guard = self.guard(hosted, request, tokens).await?;
         match run_on_replica(hosted, request, guard).await {
             Err(Refused::Frozen(freeze)) => {
@@ -234,6 +238,18 @@ impl Items {
             Err(Refused::RpoLimit) => Err(self.rpo_refusal(hosted, request)),
             response => response,
         }
+    }
+
+    /// Whether a partition has yet to retain the changes that its table's stream needs. The backfill of a new replica
+    /// can arrive before the leader task has started the consumer.
+    fn lacks_stream_consumer(&self, hosted: &HostedPartition) -> bool {
+        let marks = hosted.replica.marks();
+        if marks.seal.is_some() || marks.cursors.contains_key(&Consumer::Stream) {
+            return false;
+        }
+        let catalog = self.catalog();
+        let table = catalog.table_by_id(hosted.spec.table);
+        table.is_some_and(|it| it.keeps_changes(self.clock.now_ms()))
     }
 
     pub(super) async fn note_token(

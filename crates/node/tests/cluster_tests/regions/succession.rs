@@ -191,6 +191,8 @@ async fn a_trigger_receives_what_it_missed_and_not_the_rest_of_the_backfill() {
     lose_first_region(&cluster).await;
     delete(cluster.node(2), "deleted").await;
     put(cluster.node(2), "updated", "2").await;
+    // A backfill with the earlier value would turn the event into a MODIFY.
+    cluster.shows(3, "updated", "2").await;
 
     rebuild(&mut cluster, &later, None).await;
     await_takeover(cluster.node(1)).await;

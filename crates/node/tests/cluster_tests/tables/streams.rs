@@ -13,6 +13,7 @@ use meridian_model::{AttributeValue, Item};
 use meridian_node::Node;
 use meridian_node::admin::inspect::status;
 use meridian_partition::Consumer;
+use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use std::collections::BTreeMap;
@@ -250,4 +251,27 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     })
     .await;
     region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replicated_change_is_retained_if_it_arrives_before_the_stream_has_started() {
+    let cluster = Cluster::global_table(2).await;
+    turn_on_everywhere(&cluster).await;
+    let node = cluster.node(2);
+    let table = node.table("t").unwrap();
+    for id in &table.partitions {
+        // This is the state of a new replica until its leader task runs.
+        let order = || InternalRequest::DropConsumer(Consumer::Stream);
+        answered(async || awake(node, *id).await.execute_internal(order()).await).await;
+    }
+    cluster.put(1, "k", "early").await;
+    cluster.shows(2, "k", "early").await;
+    let mut retained = 0;
+    for id in &table.partitions {
+        let start = awake(node, *id).await.cursor(Consumer::Stream).unwrap_or_default();
+        let read = answered(async || awake(node, *id).await.changes(start, 10).await).await;
+        retained += read.records.len();
+    }
+    assert!(retained > 0);
+    cluster.stop().await;
 }
