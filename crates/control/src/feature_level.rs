@@ -193,7 +193,8 @@ pub enum Feature {
     Completeness,
     /// The descriptions of regions in the archive, and the request that reads them.
     ArchiveDescriptions,
-    /// The predecessor that a swap records for a table, and the command that carries the progress of consumers over.
+    /// The predecessor that a swap records for a table, the command that carries the progress of consumers over, and
+    /// the request that makes the table keep its tombstones for them.
     SwapPredecessors,
     /// The commands that offer settings to a new replica, and that add tables to an objective.
     Protection,

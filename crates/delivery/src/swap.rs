@@ -3,8 +3,9 @@
 //! Tested by `cluster_tests/delivery/swaps.rs` of `meridian-node`.
 
 use super::subscription::Subscription;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_admin::backend::AdminError;
-use meridian_base::TableId;
+use meridian_base::{TableId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, ProgressInheritance};
 use meridian_control::region::{
@@ -13,6 +14,8 @@ use meridian_control::region::{
 use meridian_control::table::StreamView;
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::{admin_result, unavailable_error};
+use meridian_replica::messages::items::ItemRequest;
+use meridian_replica::refused::ItemError;
 use meridian_runtime as rt;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,6 +26,8 @@ const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a swap, which needs only its own region, waits for the global group.
 const INHERITANCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Partitions that are prepared at a time. Each may have to be woken.
+const PARALLEL_PARTITIONS_MAX: usize = 16;
 
 pub async fn swap(
     node: &NodeContext,
@@ -38,6 +43,8 @@ pub async fn swap(
         return Ok(Err(refusal));
     }
     await_backlogs(node, [first, second]).await?;
+    keep_tombstones(node, first, second).await?;
+    keep_tombstones(node, second, first).await?;
     let temporary =
         [retain_changes(node, first, second).await?, retain_changes(node, second, first).await?];
     let state = node.control.region_state();
@@ -59,6 +66,38 @@ pub async fn swap(
         let _ = node.control.region(&set_stream(node, table, Setting::Unset)).await;
     }
     Ok(done)
+}
+
+/// Makes `successor` remember its deletes, if `name` has consumers in regions whose replicas were removed. This precedes
+/// the swap, because a delete can reach a partition before its leader learns of the swap.
+#[boxed]
+async fn keep_tombstones(
+    node: &NodeContext,
+    name: &str,
+    successor: &str,
+) -> Result<(), AdminError> {
+    let state = node.control.region_state();
+    let global = node.control.global_state();
+    let Some(old) = state.tables().get(name) else { return Ok(()) };
+    let Some(new) = state.tables().get(successor) else { return Ok(()) };
+    if !node.feature_level().allows(Feature::SwapPredecessors)
+        || global.undelivered_after_ms(old.id, state.name()).is_none()
+    {
+        return Ok(());
+    }
+    let table = new.id;
+    let requests = stream::iter(new.partitions.clone()).map(|partition| async move {
+        let request = ItemRequest::KeepTombstones;
+        node.items.send_to_partition(table, partition, &request).await.map(drop)
+    });
+    let kept: Result<(), ItemError> =
+        requests.buffer_unordered(PARALLEL_PARTITIONS_MAX).boxed().try_collect().await;
+    kept.map_err(|error| {
+        unavailable_error(format!(
+            "nothing was swapped, because table {successor} does not remember its deletes yet ({error}); repeat the \
+             command"
+        ))
+    })
 }
 
 /// Carries the progress of the consumers in other regions over to the new table of a name, so that a further swap can

@@ -223,7 +223,9 @@ impl Cleaner {
         let stable = self.replication.stable_timestamp(spec);
         let rule = TombstoneRule::new(spec.region.number, stable, &others, &received, start, end);
         let rule = confirmed.unwrap_or(rule);
-        let undelivered = self.replication.undelivered_after_ms(spec.table);
+        // This node may not know yet of the swap for which the partition keeps its tombstones.
+        let before_swap = self.hosted.replica.marks().keeps_tombstones.then_some(0);
+        let undelivered = self.replication.undelivered_after_ms(spec.table).or(before_swap);
         let expired_ms =
             self.replication.node.options.clock.now_ms().saturating_sub(STREAM_KEPT_MS);
         let is_delivered =

@@ -112,15 +112,42 @@ impl Source {
     /// Keeps deletes for the consumers of other regions, also after the table has lost its other replicas. Returns false
     /// if that must be retried.
     async fn follow_deliveries(&self) -> bool {
-        let global = self.replication.node.control.global_state();
         let marks = self.hosted.replica.marks();
         let keeps = self.replication.undelivered_after_ms(self.hosted.spec.table).is_some();
-        // A global state that lags behind the partition may lack the consumer.
-        let is_current = keeps || global.revision() >= marks.generations.revision;
-        keeps == marks.keeps_tombstones
-            || !is_current
-            || marks.seal.is_some()
-            || self.hosted.execute_internal(InternalRequest::KeepTombstones(keeps)).await.is_ok()
+        if keeps == marks.keeps_tombstones || marks.seal.is_some() {
+            return true;
+        }
+        if !keeps && self.may_gain_consumers(marks.generations.revision).await {
+            return true;
+        }
+        self.hosted.execute_internal(InternalRequest::KeepTombstones(keeps)).await.is_ok()
+    }
+
+    /// Whether the table may need its tombstones for consumers that this node does not attribute to it yet. `revision`
+    /// is the latest revision of the global state that the partition has followed.
+    async fn may_gain_consumers(&self, revision: u64) -> bool {
+        let global = self.replication.node.control.global_state();
+        if global.revision() < revision {
+            return true;
+        }
+        // A swap makes a regional table keep its tombstones before the catalog shows that swap.
+        let is_regional = global.table_by_id(self.hosted.spec.table).is_none();
+        is_regional
+            && (self.has_swappable_consumers()
+                || !self.replication.confirm_global().await
+                || self.has_swappable_consumers())
+    }
+
+    /// Whether a regional table of this region has consumers in other regions, which a swap can pass to another table.
+    fn has_swappable_consumers(&self) -> bool {
+        let global = self.replication.node.control.global_state();
+        let state = self.replication.node.control.region_state();
+        global.deliveries().any(|(table, it)| {
+            it.version_ms.is_some()
+                && it.region != state.name()
+                && global.table_by_id(table).is_none()
+                && state.table_by_id(table).is_some()
+        })
     }
 
     /// Copies the generations of the table's replicas from the catalog, which, unlike the global state, is known to

@@ -507,6 +507,10 @@ async fn run_on_replica(
             hosted.execute_internal(InternalRequest::FenceJobs(*fence)).await?;
             Ok(ItemResponse::JobsFenced(hosted.spec.range.end.clone()))
         }
+        ItemRequest::KeepTombstones => {
+            hosted.execute_internal(InternalRequest::KeepTombstones(true)).await?;
+            Ok(ItemResponse::TombstonesKept)
+        }
         // `Items::serve_here` serves these requests itself.
         ItemRequest::Search(_)
         | ItemRequest::IndexBatch(_)

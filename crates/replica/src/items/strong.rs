@@ -38,7 +38,9 @@ fn is_unsupported(request: &ItemRequest) -> bool {
         ItemRequest::Transact(step) => {
             matches!(**step, Transact::Prepare(..) | Transact::PrepareRecorded(..))
         }
-        ItemRequest::Replicate(..) | ItemRequest::IndexBatch(_) => true,
+        ItemRequest::Replicate(..) | ItemRequest::IndexBatch(_) | ItemRequest::KeepTombstones => {
+            true
+        }
         ItemRequest::Write(_)
         | ItemRequest::Get(..)
         | ItemRequest::Page(..)

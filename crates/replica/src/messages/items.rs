@@ -55,6 +55,8 @@ pub enum ItemRequest {
     CloseShard(u64),
     /// Raises the fence of jobs in the partition that holds an encoded key. Requires `Feature::JobFences`.
     FenceJobs(JobToken, Vec<u8>),
+    /// Makes deletes leave tombstones, before a swap. Requires `Feature::SwapPredecessors`.
+    KeepTombstones,
     /// Records that a transaction begins or ceases to use a client's idempotency token.
     Token(TokenUse),
     /// Leases capacity units from the bucket of a throughput limit.
@@ -79,6 +81,7 @@ impl ItemRequest {
             | ItemRequest::Replicate(..)
             | ItemRequest::IndexBatch(_)
             | ItemRequest::FenceJobs(..)
+            | ItemRequest::KeepTombstones
             | ItemRequest::Transact(_) => false,
         }
     }
@@ -98,6 +101,7 @@ impl ItemRequest {
             | ItemRequest::CloseShard(_)
             | ItemRequest::Changes(..)
             | ItemRequest::FenceJobs(..)
+            | ItemRequest::KeepTombstones
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => false,
         }
@@ -119,7 +123,7 @@ impl ItemRequest {
     pub fn needs_disk_space(&self) -> bool {
         match self {
             ItemRequest::Transact(step) => step.needs_disk_space(),
-            ItemRequest::FenceJobs(..) => false,
+            ItemRequest::FenceJobs(..) | ItemRequest::KeepTombstones => false,
             _ => !self.is_retryable(),
         }
     }
@@ -194,6 +198,8 @@ pub enum ItemResponse {
     ShardClosed(Option<Position>),
     /// The response to `FenceJobs`: the end of the fenced range, if it has one.
     JobsFenced(Option<Vec<u8>>),
+    /// The response to `KeepTombstones`.
+    TombstonesKept,
     Search(SearchPage),
 }
 

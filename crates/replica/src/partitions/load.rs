@@ -52,6 +52,7 @@ impl Load {
             ItemRequest::Search(_)
             | ItemRequest::CloseShard(_)
             | ItemRequest::FenceJobs(..)
+            | ItemRequest::KeepTombstones
             | ItemRequest::Changes(..)
             | ItemRequest::Token(_)
             | ItemRequest::Lease(_) => {}

@@ -17,8 +17,12 @@ use meridian_control::table::{ReplicaStatus, StreamView, TableDefinition};
 use meridian_model::{AttributeValue, Item};
 use meridian_node::Node;
 use meridian_partition::Action;
+use meridian_runtime as rt;
 use meridian_storage::EngineKind;
 use serde_json::json;
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
 
 async fn create_successor(node: &Node, stream: Option<StreamView>) {
     let definition = TableDefinition { stream, ..definition() };
@@ -160,7 +164,28 @@ async fn a_trigger_receives_the_old_items_of_an_unrelated_table_of_the_same_name
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+/// Swaps the tables, and returns whether the new one kept its tombstones when the swap was proposed. The test must run on
+/// a single thread.
+async fn swap_and_observe_tombstones(node: &Arc<Node>) -> bool {
+    let partitions = node.table("restored").unwrap().partitions.clone();
+    let hosting = Arc::clone(&node.context.hosting);
+    let were_kept = Rc::new(Cell::new(false));
+    let observed = Rc::clone(&were_kept);
+    rt::set_interceptor(Box::new(move |point| {
+        if let rt::Point::Proposal(bytes) = point
+            && String::from_utf8_lossy(bytes).contains("Swap")
+        {
+            let keeps = |id: &PartitionId| hosting.marks(*id).is_some_and(|it| it.keeps_tombstones);
+            observed.set(partitions.iter().all(keeps));
+        }
+        None
+    }));
+    swap(node).await;
+    rt::set_interceptor(Box::new(|_| None));
+    were_kept.get()
+}
+
+#[tokio::test]
 async fn a_trigger_of_another_region_receives_only_the_writes_that_followed_a_swap() {
     let handlers = Handlers::default();
     let cluster =
@@ -195,13 +220,10 @@ async fn a_trigger_of_another_region_receives_only_the_writes_that_followed_a_sw
         is_removed() && home.context.control.region_state().check_swap("t", "restored").is_ok()
     })
     .await;
-    swap(home).await;
-    eventually("the table keeps its deletes for the trigger", async || {
-        let table = home.table("t").unwrap();
-        let marks = |id: &PartitionId| home.context.hosting.marks(*id);
-        table.partitions.iter().all(|id| marks(id).is_some_and(|it| it.keeps_tombstones))
-    })
-    .await;
+    assert!(swap_and_observe_tombstones(home).await, "the trigger could miss a delete");
+    for id in &home.table("t").unwrap().partitions {
+        assert!(home.context.hosting.marks(*id).is_none_or(|it| it.keeps_tombstones));
+    }
     put("t", "swapped").await;
     replicate(home, replica).await;
     receives(&handlers.main, "old swapped").await;

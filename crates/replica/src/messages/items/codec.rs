@@ -43,6 +43,7 @@ mod tag {
     pub const CLOSE_SHARD: u8 = 11;
     pub const SEARCH: u8 = 12;
     pub const FENCE_JOBS: u8 = 13;
+    pub const KEEP_TOMBSTONES: u8 = 14;
     pub const NOT_LEADER: u8 = 16;
     pub const RETRY: u8 = 17;
     pub const ELSEWHERE: u8 = 18;
@@ -151,6 +152,7 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
             fence.encode(&mut out);
             put_bytes(&mut out, key);
         }
+        ItemRequest::KeepTombstones => out.push(tag::KEEP_TOMBSTONES),
         ItemRequest::CloseShard(end_ms) => {
             out.push(tag::CLOSE_SHARD);
             put_varint(&mut out, *end_ms);
@@ -253,6 +255,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<(Destination, ItemRequest), Decode
         tag::FENCE_JOBS => {
             ItemRequest::FenceJobs(JobToken::decode(&mut reader)?, reader.bytes()?.to_vec())
         }
+        tag::KEEP_TOMBSTONES => ItemRequest::KeepTombstones,
         _ => return Err(DecodeError::Unknown("request")),
     };
     Ok((to, request))
@@ -375,6 +378,7 @@ pub fn append_response(
             // No range ends at the empty key.
             put_bytes(&mut out, end.as_deref().unwrap_or_default());
         }
+        Ok(ItemResponse::TombstonesKept) => out.push(tag::KEEP_TOMBSTONES),
         Ok(ItemResponse::ShardClosed(end)) => {
             out.push(tag::CLOSE_SHARD);
             put_varint(&mut out, end.map_or(0, |it| it.next().0));
@@ -451,6 +455,7 @@ fn read_response(reader: &mut Reader<'_>) -> Result<Result<ItemResponse, Refused
         tag::FENCE_JOBS => Ok(ItemResponse::JobsFenced(
             Some(reader.bytes()?.to_vec()).filter(|end| !end.is_empty()),
         )),
+        tag::KEEP_TOMBSTONES => Ok(ItemResponse::TombstonesKept),
         tag::NOT_LEADER => {
             let hint = reader.varint()?;
             Err(Refused::NotLeader { hint: (hint != 0).then_some(NodeId(hint)) })

@@ -216,6 +216,7 @@ fn requests() -> Vec<ItemRequest> {
     requests.extend(transaction_steps().into_iter().map(Box::new).map(ItemRequest::Transact));
     let fence = meridian_base::JobToken { region: meridian_base::RegionId::from_u32(2), number: 9 };
     requests.push(ItemRequest::FenceJobs(fence, b"k".to_vec()));
+    requests.push(ItemRequest::KeepTombstones);
     requests
 }
 
@@ -292,6 +293,7 @@ fn every_item_request_has_a_sample() {
         ItemRequest::Changes(..),
         ItemRequest::CloseShard(_),
         ItemRequest::FenceJobs(..),
+        ItemRequest::KeepTombstones,
         ItemRequest::Search(_),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Begins, .. }),
         ItemRequest::Token(TokenUse { phase: TokenPhase::Done, .. }),
@@ -468,6 +470,7 @@ fn responses() -> Vec<ItemResponse> {
     responses.extend(write_outcomes().into_iter().map(ItemResponse::Write));
     responses.extend(transaction_responses().into_iter().map(ItemResponse::Transact));
     responses.extend([Some(b"k".to_vec()), None].map(ItemResponse::JobsFenced));
+    responses.push(ItemResponse::TombstonesKept);
     responses
 }
 
@@ -532,6 +535,7 @@ fn every_item_response_has_a_sample() {
         ItemResponse::Changes(_),
         ItemResponse::ShardClosed(_),
         ItemResponse::JobsFenced(_),
+        ItemResponse::TombstonesKept,
         ItemResponse::Search(_),
     );
     let stamps = select!(responses, ItemResponse::Stamped(list) => list).flatten();

@@ -23,8 +23,10 @@ impl Pipeline {
             }
             InternalRequest::DropConsumer(consumer) => evaluator.drop_consumer(consumer),
             InternalRequest::Checkpoint(entry) => evaluator.record_checkpoint(entry),
-            // The children of a sealed partition have inherited its fences already.
-            InternalRequest::FenceJobs(_) if evaluator.marks().seal.is_some() => {
+            // The children of a sealed partition have inherited its marks already.
+            InternalRequest::FenceJobs(_) | InternalRequest::KeepTombstones(_)
+                if evaluator.marks().seal.is_some() =>
+            {
                 return Ok(Evaluated::WrongPartition);
             }
             InternalRequest::FenceJobs(fence) => evaluator.fence_jobs(fence),
