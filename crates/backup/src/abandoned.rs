@@ -54,13 +54,28 @@ impl Restores {
         }
         let subjects = self.archive.archived_subjects(&owner).await?;
         self.require_abandoned(&owner).await?;
-        if self.archive.is_read_elsewhere(&owner, subject).await? {
+        let deletion = self.delete_subject(&owner, subject, &subjects);
+        if self.archive.delete_unread(&owner, subject, deletion).await?.is_none() {
             return Err(RestoreError::Refused(
                 "another region is restoring from these objects; repeat the command five minutes after it has finished".to_owned(),
             ));
         }
+        if !subjects.contains(&subject) || subject == Subject::REGION {
+            return Err(not_found());
+        }
+        Ok(())
+    }
+
+    /// Deletes a history or a backup, and what only it needed. `subjects` is everything that `owner` has archived.
+    #[boxed]
+    async fn delete_subject(
+        &self,
+        owner: &ArchiveOwner,
+        subject: Subject,
+        subjects: &[Subject],
+    ) -> Result<(), RestoreError> {
         let objects = |subject| self.resolve_source(owner.clone(), subject).map(|it| it.objects);
-        if is_backup && subjects.contains(&subject) {
+        if matches!(subject, Subject::Backup(_)) && subjects.contains(&subject) {
             objects(subject)?.delete_backup().await?;
         }
         let is_table = |it: &&Subject| matches!(it, Subject::Table(_)) && **it != Subject::REGION;
@@ -74,11 +89,8 @@ impl Restores {
                 ));
             }
         }
-        if self.archive.archived_subjects(&owner).await? == [Subject::REGION] {
+        if self.archive.archived_subjects(owner).await? == [Subject::REGION] {
             objects(Subject::REGION)?.delete_all().await?;
-        }
-        if !subjects.contains(&subject) || subject == Subject::REGION {
-            return Err(not_found());
         }
         Ok(())
     }

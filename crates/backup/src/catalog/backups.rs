@@ -147,9 +147,10 @@ impl Archive {
         }
         let objects = self.objects_in(address.owner.clone(), Subject::Backup(address.id));
         let objects = objects.ok_or(ChangeError::Region(Refusal::BackupNotFound))?;
-        let deleted = match self.is_read_elsewhere(&address.owner, objects.subject()).await {
-            Ok(true) => return Err(ChangeError::Region(Refusal::BackupInUse)),
-            Ok(false) => objects.delete_backup().await,
+        let deletion = objects.delete_backup();
+        let deleted = match self.delete_unread(&address.owner, objects.subject(), deletion).await {
+            Ok(None) => return Err(ChangeError::Region(Refusal::BackupInUse)),
+            Ok(Some(())) => Ok(()),
             Err(error) => Err(error),
         };
         self.known_backups.lock().expect("the lock is not poisoned").remove(address);

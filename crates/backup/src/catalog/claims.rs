@@ -1,5 +1,7 @@
-//! Keeps the expiry of an earlier incarnation from deleting what a restore reads, in whichever region or cluster that
-//! restore runs. Both sides store a *claim*: an empty object in the incarnation's folder, whose name has its end.
+//! Keeps the expiry of an earlier incarnation, or an operator, from deleting what a restore reads, in whichever region
+//! or cluster that restore runs.
+//!
+//! Both sides store a *claim*: an empty object in the incarnation's folder, whose name has its end.
 //!
 //! # Invariants
 //!
@@ -8,7 +10,7 @@
 //! - A restore that cannot store its claim still runs.
 //! - A restore also stores a short claim on its source. Only that one refuses an operator's deletion in another region.
 //!
-//! Tested below and by `tests/operations/backup/test_earlier_expiry.py`.
+//! Tested below, by `cluster_tests/backup/manifests.rs` and by `tests/operations/backup/test_earlier_expiry.py`.
 
 use crate::archive::Archive;
 use crate::objects::{DELETION_MARKER_TTL_MS, ObjectError, confirm_absence};
@@ -52,6 +54,10 @@ impl Claim {
         let until_ms = (now_ms / MINUTE_MS + 1 + READ_CLAIM_MINUTES) * MINUTE_MS;
         let purpose = format!("{}{}-{}", read_of(subject), reader.cluster, reader.region);
         Claim { purpose, until_ms }
+    }
+
+    fn of_deletion(subject: Subject, now_ms: u64) -> Claim {
+        Claim { purpose: deletion_of(subject), until_ms: now_ms + DELETION_MARKER_TTL_MS }
     }
 
     /// Whether this is the current claim of a restore from `subject` in another region than `own`.
@@ -121,10 +127,31 @@ impl Claims {
         self.store.delete(ended).await?;
         Ok(())
     }
+
+    /// Runs the deletion that has stored the claim `own`, unless another claim blocks it, and then removes `own`.
+    async fn delete_unless<T, E: From<ObjectError>>(
+        &self,
+        own: &Claim,
+        now_ms: u64,
+        is_blocking: impl Fn(&Claim) -> bool,
+        deletion: impl Future<Output = Result<T, E>>,
+    ) -> Result<Option<T>, E> {
+        let claimed = async move {
+            let mut listed = self.list().await?;
+            let is_blocked = listed.iter().any(is_blocking);
+            let result = if is_blocked { None } else { Some(deletion.await?) };
+            // After an error the claim stays, because a deletion may still be in flight.
+            listed.retain(|it| it.until_ms <= now_ms);
+            let ended = Vec::from_iter(listed.iter().chain([own]).map(|it| self.path(it)));
+            self.store.delete(ended).await.map_err(ObjectError::from)?;
+            Ok::<_, E>(result)
+        };
+        rt::timeout(DELETION_TIMEOUT, claimed).await.map_err(|_| ObjectError::Unresponsive)?
+    }
 }
 
 impl Archive {
-    /// Claims the source of a restore that is about to begin. Fails if that source is expiring.
+    /// Claims the source of a restore that is about to begin. Fails if that source is being deleted.
     #[boxed]
     pub async fn claim_source(&self, source: &RestoreSource) -> Result<(), RestoreError> {
         let Some(owner) = &source.owner else { return Ok(()) };
@@ -134,12 +161,12 @@ impl Archive {
         };
         let deletion = deletion_of(objects.subject());
         let now_ms = self.node.options.clock.now_ms();
-        let is_expiring =
+        let is_being_deleted =
             claims.list().await?.iter().any(|it| it.purpose == deletion && now_ms < it.until_ms);
         // A deletion may also have ended since the source was found.
-        if is_expiring || objects.meta(u64::MAX).await?.is_none() {
+        if is_being_deleted || objects.meta(u64::MAX).await?.is_none() {
             return Err(unavailable_error(format!(
-                "{} is from before a rebuild, and is being deleted because it has expired",
+                "{} is from before a rebuild, and is being deleted",
                 objects.prefix()
             )));
         }
@@ -167,20 +194,15 @@ impl Archive {
         Ok(())
     }
 
-    /// Whether another region restores from a table's or a backup's objects, or did so within the last minutes.
+    /// The claims on `owner`, unless it is a vault or the last incarnation of its region.
     #[boxed]
-    pub(crate) async fn is_read_elsewhere(
-        &self,
-        owner: &ArchiveOwner,
-        subject: Subject,
-    ) -> Result<bool, ObjectError> {
-        let Some(claims) = Claims::of(self, owner).filter(|_| owner.vault.is_none()) else {
-            return Ok(false);
-        };
-        let Some(own) = self.own_archive() else { return Ok(false) };
-        let listed = claims.list().await?;
-        let now_ms = self.node.options.clock.now_ms();
-        Ok(listed.iter().any(|it| it.is_foreign_read(subject, &own, now_ms)))
+    async fn claims_on_earlier(&self, owner: &ArchiveOwner) -> Result<Option<Claims>, ObjectError> {
+        if owner.vault.is_some() {
+            return Ok(None);
+        }
+        let incarnations = self.incarnations(&owner.in_incarnation(0)).await?;
+        let is_earlier = incarnations.first().is_some_and(|newest| newest != owner);
+        Ok(Claims::of(self, owner).filter(|_| is_earlier))
     }
 
     /// Returns `None` if nothing expires the objects of `owner`.
@@ -190,15 +212,10 @@ impl Archive {
         owner: &ArchiveOwner,
         subject: Subject,
     ) -> Result<Option<Claims>, ObjectError> {
-        if owner.vault.is_some() || !self.node.feature_level().allows(Feature::EarlierIncarnations)
-        {
+        if !self.node.feature_level().allows(Feature::EarlierIncarnations) {
             return Ok(None);
         }
-        let incarnations = self.incarnations(&owner.in_incarnation(0)).await?;
-        if incarnations.first().is_none_or(|newest| newest == owner) {
-            return Ok(None);
-        }
-        let Some(claims) = Claims::of(self, owner) else { return Ok(None) };
+        let Some(claims) = self.claims_on_earlier(owner).await? else { return Ok(None) };
         let now_ms = self.node.options.clock.now_ms();
         let mut own = vec![Claim::of_restore(now_ms)];
         own.extend(self.own_archive().map(|reader| Claim::of_read(subject, &reader, now_ms)));
@@ -219,25 +236,35 @@ impl Archive {
     ) -> Result<Option<T>, ObjectError> {
         let Some(claims) = Claims::of(self, owner) else { return Ok(None) };
         let now_ms = self.node.options.clock.now_ms();
-        let own =
-            Claim { purpose: deletion_of(subject), until_ms: now_ms + DELETION_MARKER_TTL_MS };
-        let claimed = async {
-            claims.put(&own).await?;
-            let mut listed = claims.list().await?;
-            let is_read = listed.iter().any(|it| it.purpose == RESTORE && now_ms < it.until_ms);
-            let result = if is_read {
-                tracing::info!(region = owner.region, "an expiry is postponed for a restore");
-                None
-            } else {
-                Some(deletion.await?)
-            };
-            // After an error the claim stays, because a deletion may still be in flight.
-            listed.retain(|it| it.until_ms <= now_ms);
-            let ended = Vec::from_iter(listed.iter().chain([&own]).map(|it| claims.path(it)));
-            claims.store.delete(ended).await?;
-            Ok::<_, ObjectError>(result)
-        };
-        rt::timeout(DELETION_TIMEOUT, claimed).await.map_err(|_| ObjectError::Unresponsive)?
+        let own = Claim::of_deletion(subject, now_ms);
+        claims.put(&own).await?;
+        let is_blocking = |it: &Claim| it.purpose == RESTORE && now_ms < it.until_ms;
+        let result = claims.delete_unless(&own, now_ms, is_blocking, deletion).await?;
+        if result.is_none() {
+            tracing::info!(region = owner.region, "an expiry is postponed for a restore");
+        }
+        Ok(result)
+    }
+
+    /// Runs an operator's deletion of a table's or a backup's objects. Returns `None` instead if another region
+    /// restores from them, or did so within the last minutes.
+    pub(crate) async fn delete_unread<T, E: From<ObjectError>>(
+        &self,
+        owner: &ArchiveOwner,
+        subject: Subject,
+        deletion: impl Future<Output = Result<T, E>>,
+    ) -> Result<Option<T>, E> {
+        let Some(deleter) = self.own_archive() else { return deletion.await.map(Some) };
+        let claims = self.claims_on_earlier(owner).await?;
+        let Some(claims) = claims else { return deletion.await.map(Some) };
+        let now_ms = self.node.options.clock.now_ms();
+        let own = Claim::of_deletion(subject, now_ms);
+        // A deletion must be able to make room in a full store.
+        if let Err(error) = claims.put(&own).await {
+            tracing::warn!(region = owner.region, %error, "a deletion cannot keep restores from beginning");
+        }
+        let is_blocking = |it: &Claim| it.is_foreign_read(subject, &deleter, now_ms);
+        claims.delete_unless(&own, now_ms, is_blocking, deletion).await
     }
 }
 

@@ -18,7 +18,7 @@ use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::archiving::maintenance::expire;
 use meridian_backup::plans::protection;
 use meridian_base::BackupId;
-use meridian_control::region::BackupRecord;
+use meridian_control::region::{BackupAddress, BackupRecord};
 use meridian_node::Node;
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
@@ -220,6 +220,43 @@ async fn a_lost_clusters_objects_are_deleted_on_request_with_their_last_user() {
     answered(async || delete(node, backup, true).await).await;
     assert_eq!(store.names(&lost.cluster).await, []);
     assert!(matches!(delete(node, backup, true).await, Err(AdminError::NotFound(_))));
+    other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_restore_begins_from_an_earlier_backup_that_is_being_deleted() {
+    let (region, store, _) = start(Duration::MAX).await;
+    let id = back_up(region.node(1), "b").await;
+    let owner = region.node(1).archive.own_archive().unwrap();
+    let archive = region.archive.clone();
+    region.stop().await;
+    // The region has been rebuilt.
+    let later = Path::from(format!("{}/{}.1/object", owner.cluster, owner.region));
+    store.put(&later, Vec::<u8>::new().into()).await.unwrap();
+
+    let other = Region::found(EngineKind::Memory, 8, archive).await;
+    let node = other.node(1);
+    // The deletion gets no further than its first request, which may still take effect.
+    store.deny_deletion("/backups/");
+    let address = BackupAddress { owner: owner.clone(), id };
+    eventually("the deletion has begun", async || {
+        assert!(node.archive.delete_earlier_backup(&address).await.is_err());
+        store.puts("/claims/delete-") > 0
+    })
+    .await;
+    let source = ArchivedSource {
+        is_backup: true,
+        cluster: Some(owner.cluster),
+        region: Some(owner.region),
+        ..from(&id.0.to_string())
+    };
+    let kind = RestoreKind::DefaultSettings;
+    let call = AdminCall::Restore { from: source, to: "restored".to_owned(), at_ms: None, kind };
+    eventually("the restore is refused", async || {
+        node.call(call.clone()).await.is_err_and(|it| it.to_string().contains("is being deleted"))
+    })
+    .await;
+    assert!(node.table("restored").is_none());
     other.stop().await;
 }
 
