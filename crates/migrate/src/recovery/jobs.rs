@@ -1,17 +1,14 @@
 //! Runs the restore jobs of a recovery.
 
 use crate::recovery::connection::Nodes;
-use crate::recovery::report::time;
+use crate::recovery::report::{restore_command, time};
+use crate::recovery::selection::later_entry;
 use crate::recovery::target::send;
 use meridian_admin::calls;
 use meridian_admin::types::{
     Archived, RestoreCompleteness, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable,
 };
-use meridian_control::region::ArchiveOwner;
 use std::collections::BTreeMap;
-
-/// The history of a region that was lost first ends at most this long after the last write that the others received.
-const REPLICATION_LAG_MS_MAX: u64 = 5_000;
 
 /// The restore of tables from one lost region into one region.
 pub(crate) struct Job<'a> {
@@ -100,24 +97,13 @@ fn remedy(
     }
     let number: u64 = request.sources.get(name)?.parse().ok()?;
     let source = completeness.from_region.as_ref().or(request.region.as_ref())?;
-    let replicas = entries.iter().filter(|it| {
-        it.number == number
-            && ArchiveOwner::region_name(&it.region) != ArchiveOwner::region_name(source)
-    });
-    let other = replicas.max_by_key(|it| it.latest_ms)?;
-    let other_ms = other.latest_ms?;
-    // Times in this format sort chronologically.
-    if time(other_ms.saturating_sub(REPLICATION_LAG_MS_MAX))
-        <= *completeness.complete_at.as_ref()?
-    {
-        return None;
-    }
+    let replicas = entries.iter().filter(|it| it.number == number);
+    let other = later_entry(replicas, source, completeness.complete_at.as_ref()?)?;
     Some(format!(
-        "the history of {region} continues until {}, so restore it too and compare the two: `meridian admin restore \
-         {number} NAME --all-settings --from-cluster {} --from-region {region} --in REGION`",
-        time(other_ms),
-        other.cluster,
-        region = other.region
+        "the history of {} continues until {}, so restore it too and compare the two: `{}`",
+        other.region,
+        time(other.latest_ms?),
+        restore_command(other, None)
     ))
 }
 

@@ -37,11 +37,15 @@ pub(crate) fn time(ms: u64) -> String {
     format!("{}Z", iso_label(ms))
 }
 
-/// The command that restores one copy on its own.
-pub(crate) fn restore_command(copy: &Archived, vault: &str) -> String {
+/// The command that restores one copy in a vault, or else one history, on its own.
+pub(crate) fn restore_command(entry: &Archived, vault: Option<&str>) -> String {
+    let Archived { number, cluster, region, .. } = entry;
+    let options = match vault {
+        Some(vault) => format!("--backup --all-settings --vault {vault}"),
+        None => "--all-settings".to_owned(),
+    };
     format!(
-        "meridian admin restore {} NAME --backup --all-settings --vault {vault} --from-cluster {} --from-region {} --in REGION",
-        copy.number, copy.cluster, copy.region
+        "meridian admin restore {number} NAME {options} --from-cluster {cluster} --from-region {region} --in REGION"
     )
 }
 

@@ -44,6 +44,21 @@ fn newest<'a>(copies: &[&'a Archived]) -> Option<&'a Archived> {
     Some(later.max_by_key(|(_, at_ms, _)| *at_ms).unwrap_or(best).2)
 }
 
+/// Among the copies or histories of a table, the latest of another region that may have writes that `region` lacks after
+/// `complete_at`. A region that was lost first has none, because its entries end at about that time.
+pub(crate) fn later_entry<'a>(
+    entries: impl Iterator<Item = &'a Archived>,
+    region: &str,
+    complete_at: &str,
+) -> Option<&'a Archived> {
+    let region = ArchiveOwner::region_name(region);
+    let others = entries.filter(|it| ArchiveOwner::region_name(&it.region) != region);
+    let latest = others.max_by_key(|it| it.latest_ms)?;
+    let earlier = time(latest.latest_ms?.saturating_sub(SAME_COMPLETENESS_MS));
+    // Times in this format sort chronologically.
+    (earlier.as_str() > complete_at).then_some(latest)
+}
+
 /// The lost cluster, according to the descriptions in the vault.
 pub(crate) struct LostCluster<'a> {
     /// The description from the region that knew the latest revision.
@@ -140,14 +155,10 @@ impl<'a> Table<'a> {
     pub fn divergence_message(&self, vault: &str) -> Option<String> {
         let chosen = self.newest_copy()?;
         let complete_ms = chosen.complete_ms?;
-        let is_later = |copy: &Archived| copy.latest_ms > Some(complete_ms + SAME_COMPLETENESS_MS);
-        if !is_later(chosen) {
+        if chosen.latest_ms <= Some(complete_ms + SAME_COMPLETENESS_MS) {
             return None;
         }
-        let region = ArchiveOwner::region_name(&chosen.region);
-        let others =
-            self.copies.iter().filter(|it| ArchiveOwner::region_name(&it.region) != region);
-        let other = others.filter(|it| is_later(it)).max_by_key(|it| it.latest_ms)?;
+        let other = later_entry(self.copies.iter().copied(), &chosen.region, &time(complete_ms))?;
         Some(format!(
             "backup {} of {} may lack the writes that other regions acknowledged after {}, and backup {} of {} may \
              have them; restore that one too and compare the two: `{}`",
@@ -156,7 +167,7 @@ impl<'a> Table<'a> {
             time(complete_ms),
             other.number,
             other.region,
-            restore_command(other, vault)
+            restore_command(other, Some(vault))
         ))
     }
 

@@ -165,7 +165,7 @@ fn region_map(target: &Target, scope: &ClusterScope) -> anyhow::Result<RegionMap
 fn report_unrestored(selection: &Selection, request: &Request, report: &mut Report) {
     let vault = request.vault.as_deref().unwrap_or_default();
     for copy in &selection.deleted {
-        let restore = restore_command(copy, vault);
+        let restore = restore_command(copy, Some(vault));
         report.deleted.push(json!({"table": copy.name, "at": copy.latest, "restore": restore}));
     }
     for table in selection.ambiguous.iter().flatten() {
@@ -175,7 +175,7 @@ fn report_unrestored(selection: &Selection, request: &Request, report: &mut Repo
             "regions": table.regions,
             "at": copy.map(|it| &it.latest),
             "choose": table.regions.first().map(|it| format!("--choose {}={it}", table.name)),
-            "restore": copy.map(|it| restore_command(it, vault)),
+            "restore": copy.map(|it| restore_command(it, Some(vault))),
         }));
     }
     for table in &selection.tables {
