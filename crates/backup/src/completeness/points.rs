@@ -112,6 +112,20 @@ impl Archive {
         Ok(completeness_at(objects, table, at_ms).await?.and_then(Completeness::complete_ms))
     }
 
+    /// The receipt log of a region's archive. It is empty for a vault, and below `Feature::Completeness`.
+    #[boxed]
+    pub(crate) async fn receipts_in(
+        &self,
+        owner: &ArchiveOwner,
+    ) -> Result<ReceiptLog, ObjectError> {
+        let has_log =
+            owner.vault.is_none() && self.node.feature_level().allows(Feature::Completeness);
+        match self.objects_in(owner.clone(), Subject::REGION).filter(|_| has_log) {
+            Some(objects) => read_receipts(&objects).await,
+            None => Ok(ReceiptLog::default()),
+        }
+    }
+
     async fn backup_complete_ms(
         &self,
         source: &RestoreSource,

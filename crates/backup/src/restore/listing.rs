@@ -7,6 +7,7 @@ use crate::restore::restores::Restores;
 use crate::restore::sources::no_archive_error;
 use crate::store::is_denied;
 use meridian_admin::types::{Archive, Archived, ArchivedKind, RewrapFailure, Rewrapped};
+use meridian_archive::{ReceiptLog, Subject};
 use meridian_base::boxed;
 use meridian_control::copy_origin::CopyOrigin;
 use meridian_control::region::ArchiveOwner;
@@ -40,7 +41,13 @@ impl Restores {
             if let Some(at_ms) = at_ms {
                 entries = self.archive.inventory_at(entries, at_ms).await?;
             }
-            all.extend(entries.iter().map(to_listing_entry));
+            let has_history = entries.iter().any(|it| !it.is_backup() && it.content.is_ok());
+            let receipts = if has_history {
+                self.archive.receipts_in(&owner).await?
+            } else {
+                ReceiptLog::default()
+            };
+            all.extend(entries.iter().map(|it| to_listing_entry(it, &receipts, at_ms)));
         }
         let own = self.archive.own_archive();
         Ok(Archive {
@@ -104,7 +111,8 @@ impl Restores {
     }
 }
 
-fn to_listing_entry(one: &InventoryEntry) -> Archived {
+/// A history states its completeness at `at_ms`, or else at its end.
+fn to_listing_entry(one: &InventoryEntry, receipts: &ReceiptLog, at_ms: Option<u64>) -> Archived {
     let time = |ms: u64| format!("{}Z", iso_label(ms));
     let (content, error) = match &one.content {
         Ok(content) => (Some(content), None),
@@ -112,6 +120,11 @@ fn to_listing_entry(one: &InventoryEntry) -> Archived {
     };
     let times = content.and_then(|content| content.times);
     let origin = content.and_then(|content| CopyOrigin::in_settings(&content.meta.local_settings));
+    let history_complete_ms = || {
+        let Subject::Table(table) = one.subject else { return None };
+        let latest_ms = times?.latest_ms;
+        receipts.completeness(table, at_ms.unwrap_or(latest_ms).min(latest_ms))?.complete_ms()
+    };
     Archived {
         cluster: one.owner.cluster.clone(),
         region: one.owner.region.clone(),
@@ -124,7 +137,7 @@ fn to_listing_entry(one: &InventoryEntry) -> Archived {
         latest_ms: times.map(|times| times.latest_ms),
         time_to_live: content.and_then(|it| TableDefinition::decode(&it.meta.definition).ok()?.ttl),
         table_id: origin.map(|it| it.table.0),
-        complete_ms: origin.map(|it| it.complete_ms),
+        complete_ms: origin.map(|it| it.complete_ms).or_else(history_complete_ms),
         error: error.cloned(),
     }
 }

@@ -83,7 +83,7 @@ fn checked_tables(job: &Job<'_>, ended: RestoreJob) -> Vec<RestoredTable> {
 }
 
 /// How the operator can get the writes that a restored table may lack. `None` if the store does not have them.
-fn remedy(
+pub(crate) fn remedy(
     request: &RestoreJobRequest,
     entries: &[Archived],
     name: &str,

@@ -49,7 +49,8 @@ pub struct Archived {
     /// For a copy in a vault, the id of its table. Absent if the copy was made below feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_id: Option<u64>,
-    /// For a copy in a vault, the time up to which it has the writes of every region.
+    /// For a copy in a vault, the time up to which it has the writes of every region. A history has it only if it may
+    /// lack later writes at its end, or at the requested time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_ms: Option<u64>,
     /// The reason why the entry cannot be read.

@@ -13,14 +13,14 @@ mod replicas;
 mod tests;
 
 use crate::recovery::connection::Nodes;
-use crate::recovery::jobs::{Job, job_request, record, run_jobs};
+use crate::recovery::jobs::{Job, job_request, record, remedy, run_jobs};
 use crate::recovery::report::{Outcome, time};
 use crate::recovery::request::Request;
 use crate::recovery::selection::CLEARLY_LATER_MS;
 use crate::recovery::source::{Source, includes_time};
 use crate::recovery::target::{Catalog, Target};
 use anyhow::anyhow;
-use meridian_admin::types::{RestoreJobRequest, RestoredTable};
+use meridian_admin::types::{Archived, RestoreCompleteness, RestoreJobRequest, RestoredTable};
 use meridian_control::feature_level::{Feature, FeatureLevel};
 use plan::{Plan, Planned};
 use serde_json::{Value, json};
@@ -38,7 +38,9 @@ pub(crate) async fn recover(
     replicas::plan_replicas(&mut plan, request, home, &catalog);
     if request.is_dry_run {
         let document = json!({"planned": preview(&plan), "left": skipped_rows(&plan)});
-        return Ok(Outcome { document, error: preview_error(&plan) });
+        let error =
+            preview_error(&plan).or_else(|| lacking_writes_error(request, &source.entries, &plan));
+        return Ok(Outcome { document, error });
     }
     warn(nodes, level, request, &plan.tables);
     let mut outcomes = restore(nodes, level, source, job_requests(request, &plan.tables)).await;
@@ -150,6 +152,34 @@ fn preview_error(plan: &Plan<'_>) -> Option<anyhow::Error> {
         table.name,
         time(table.at_ms)
     ))
+}
+
+/// Why the rebuild would fail for a table that may lack writes, as far as the listing shows.
+fn lacking_writes_error(
+    request: &Request,
+    entries: &[Archived],
+    plan: &Plan<'_>,
+) -> Option<anyhow::Error> {
+    plan.tables.iter().find_map(|table| {
+        let complete_at = time(table.entry.complete_ms.filter(|ms| *ms < table.at_ms)?);
+        let can_replace = |it: &Archived| {
+            it.number == table.entry.number
+                && it.complete_ms.is_none()
+                && includes_time(it, table.at_ms)
+        };
+        if entries.iter().any(can_replace) {
+            return None;
+        }
+        let job = job_requests(request, std::slice::from_ref(table)).pop()?;
+        let completeness =
+            RestoreCompleteness { from_region: None, complete_at: Some(complete_at.clone()) };
+        let advice = remedy(&job, entries, table.name, &completeness)?;
+        Some(anyhow!(
+            "table {} would be restored, but may lack the writes that other regions acknowledged after \
+             {complete_at}; {advice}",
+            table.name
+        ))
+    })
 }
 
 fn missing_table_error(plan: &Plan<'_>, verb: &str) -> Option<anyhow::Error> {

@@ -9,8 +9,9 @@
 //!
 //! Tested by `tests.rs`.
 
+use crate::recovery::report::time;
 use crate::recovery::request::{RegionScope, Request};
-use crate::recovery::selection::{LostCluster, Selection, Table};
+use crate::recovery::selection::{LostCluster, Selection, Table, later_entry};
 use crate::recovery::source::{Source, includes_time};
 use meridian_admin::types::{Archived, ArchivedKind, DescribedGlobalTable};
 use meridian_control::region::ArchiveOwner;
@@ -260,8 +261,8 @@ impl<'a> Planner<'_, 'a> {
         ))
     }
 
-    /// Among the histories of a table's replicas that have the requested data, prefers that of the requested region. If
-    /// that region lacked writes, the restore itself takes the items from a region that had them.
+    /// Among the histories of a table's replicas that have the requested data, prefers that of the requested region,
+    /// unless it lacks writes that another has. At a requested time, the restore itself takes the items from that other.
     fn best_history(&self, table: &Table<'a>) -> Option<&'a Archived> {
         let mut usable = table.copies.clone();
         let newest_ms = usable.iter().filter_map(|it| it.latest_ms).max()?;
@@ -272,12 +273,14 @@ impl<'a> Planner<'_, 'a> {
                 it.latest_ms.is_some() && self.ends_within(it, newest_ms, ARCHIVE_LAG_MS_MAX)
             });
         }
-        usable.into_iter().max_by_key(|it| {
+        usable.iter().copied().max_by_key(|it| {
             let is_complete = self.has_requested_time(it) || !self.lost.had_recovery_disabled(it);
             // If the regions were lost one after another, the last one has served the traffic of the others.
             let is_recent =
                 self.has_requested_time(it) || self.ends_within(it, newest_ms, REPLICA_LAG_MS_MAX);
-            (is_complete, is_recent && self.request.includes_region(&it.region), it.latest_ms)
+            let has_all_writes = self.has_requested_time(it) || !is_cut_off(it, &usable);
+            let is_preferred = is_recent && self.request.includes_region(&it.region);
+            (is_complete, has_all_writes, is_preferred, it.latest_ms)
         })
     }
 
@@ -451,6 +454,13 @@ impl<'a> Planner<'_, 'a> {
         }
         Ok(())
     }
+}
+
+/// Whether a history lacks writes that the history of another replica has, which itself lacks none.
+fn is_cut_off(history: &Archived, replicas: &[&Archived]) -> bool {
+    let complete = replicas.iter().copied().filter(|it| it.complete_ms.is_none());
+    let Some(complete_ms) = history.complete_ms else { return false };
+    later_entry(complete, &history.region, &time(complete_ms)).is_some()
 }
 
 fn entry_label(entry: &Archived) -> String {

@@ -89,6 +89,8 @@ fn decide_beside(
     assert_eq!(fails, plan.skipped.iter().any(|it| it.is_needed));
     let preview_fails = preview_error(&plan).is_some();
     assert!(preview_fails || !fails, "a dry run must fail too");
+    let lack =
+        lacking_writes_error(request, &source.entries, &plan).map(|_| "lacks writes".to_owned());
     let tables = plan.tables.iter().map(|it| {
         format!("{} from {}/{} at {}", it.name, it.entry.region, it.entry.number, it.at_ms)
     });
@@ -98,7 +100,7 @@ fn decide_beside(
         .skipped
         .iter()
         .map(|it| format!("{} {}", if it.is_needed { "missing" } else { "left" }, it.table));
-    tables.chain(replicas).chain(skipped).collect()
+    tables.chain(replicas).chain(skipped).chain(lack).collect()
 }
 
 fn decide(entries: &[Archived], all: &[RegionDescription], request: &Request) -> Vec<String> {
@@ -249,6 +251,24 @@ fn a_global_table_comes_from_a_region_that_archived_it_for_longer() {
     let earlier = request(&[], Some(90_000), &[]);
     assert_eq!(decide(&entries(108_000), &[], &earlier), ["t from r/1 at 90000"]);
     assert_eq!(decide(&entries(200_000), &[], &everything()), ["t from s/1 at 200000"]);
+}
+
+#[test]
+fn the_history_of_a_cut_off_region_yields_to_a_complete_one_or_fails_the_dry_run() {
+    let cut_off = Archived { complete_ms: Some(20_000), ..history(1, "t", 100_000) };
+    let beside = |complete_ms, latest_ms, request: Request| {
+        let other = Archived { complete_ms, ..in_region("s", history(1, "t", latest_ms)) };
+        decide(&[cut_off.clone(), other], &[], &request)
+    };
+    let own = "t from r/1 at 100000";
+    assert_eq!(beside(None, 92_000, everything()), ["t from s/1 at 92000"]);
+    assert_eq!(beside(None, 22_000, everything()), [own], "s was lost first");
+    assert_eq!(beside(None, 60_000, everything()), [own, "lacks writes"]);
+    assert_eq!(beside(Some(20_000), 99_000, everything()), [own, "lacks writes"]);
+    let earlier = || request(&[], Some(90_000), &[]);
+    let own = "t from r/1 at 90000";
+    assert_eq!(beside(None, 92_000, earlier()), [own], "the restore takes the items of s");
+    assert_eq!(beside(None, 60_000, earlier()), [own, "lacks writes"]);
 }
 
 #[test]

@@ -123,6 +123,9 @@ async fn a_region_that_lacks_the_writes_of_the_write_region_restores_from_it_and
     let at_ms = write_during_pause(&cluster).await;
     let backup = begin_backup(node, "b").await;
     await_receipts(node, at_ms, |it| it.owner.is_some() && it.complete_ms.is_none()).await;
+    let listing = answered(async || node.restores.list_archive_at(at_ms).await).await;
+    let incomplete = listing.archived.iter().filter(|it| it.complete_ms.is_some());
+    assert_eq!(Vec::from_iter(incomplete.map(|it| it.region.as_str())), ["region-1"]);
     restored(node, from("t"), "copy", Some(at_ms), RestoreKind::DefaultSettings).await;
     assert_eq!(strong_get(node, "copy", "k").await.as_deref(), Some("paused"));
     assert!(!is_available(node, backup).await);
