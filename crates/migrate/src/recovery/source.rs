@@ -18,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) struct Source {
     pub cluster: String,
+    /// Whether the cluster that listed the store is the one that wrote it.
+    pub is_own_cluster: bool,
     /// The requested region, named as in the store. Empty if the whole cluster is requested.
     pub region: String,
     /// The region of the node that listed the store.
@@ -85,7 +87,16 @@ impl Source {
         let listed_in = listing.region.as_deref().map_or("", ArchiveOwner::region_name).to_owned();
         let region = String::new();
         let uncopied = Vec::new();
-        let mut source = Source { cluster, region, listed_in, entries, backups, stored, uncopied };
+        let mut source = Source {
+            cluster,
+            is_own_cluster,
+            region,
+            listed_in,
+            entries,
+            backups,
+            stored,
+            uncopied,
+        };
         if let Some(scope) = request.region_scope() {
             let own_region = listing.region.as_deref().filter(|_| is_own_cluster);
             let region = source.incarnation_of(request, scope, own_region)?;

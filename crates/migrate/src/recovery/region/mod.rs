@@ -16,7 +16,7 @@ use crate::recovery::connection::Nodes;
 use crate::recovery::jobs::{Job, job_request, record, remedy, run_jobs};
 use crate::recovery::report::{Outcome, time};
 use crate::recovery::request::Request;
-use crate::recovery::selection::CLEARLY_LATER_MS;
+use crate::recovery::selection::{CLEARLY_LATER_MS, LostCluster};
 use crate::recovery::source::{Source, includes_time};
 use crate::recovery::target::{Catalog, Target};
 use anyhow::anyhow;
@@ -36,6 +36,9 @@ pub(crate) async fn recover(
     let home = &source.listed_in;
     let catalog = catalog_for(nodes, &plan.tables).await;
     replicas::plan_replicas(&mut plan, request, home, &catalog);
+    if let Some(warning) = unrecovered_warning(source, &plan) {
+        nodes.show(&warning);
+    }
     if request.is_dry_run {
         let document = json!({"planned": preview(&plan), "left": skipped_rows(&plan)});
         let error =
@@ -131,6 +134,33 @@ fn warn(nodes: &Nodes, level: FeatureLevel, request: &Request, tables: &[Planned
             ));
         }
     }
+}
+
+/// Names what the lost cluster had besides its tables. A cluster that has lost only a region still has those things.
+fn unrecovered_warning(source: &Source, plan: &Plan<'_>) -> Option<String> {
+    if source.is_own_cluster {
+        return None;
+    }
+    let lost = LostCluster::new(&source.stored.descriptions);
+    let Some(cluster) = lost.cluster else {
+        let warning = "warning: this command recovers no triggers, Kinesis destinations, backup plans or objectives; \
+                       create again those that the lost cluster had";
+        return Some(warning.to_owned());
+    };
+    let is_planned = |name: &str| plan.all_tables().any(|it| it.name == name);
+    let triggers = cluster.triggers.iter().filter(|it| is_planned(&it.table));
+    let mut names = Vec::from_iter(triggers.map(|it| format!("trigger {}", it.name)));
+    let tables = lost.region(&source.region).into_iter().flat_map(|it| &it.tables);
+    let streamed = tables.filter(|it| it.kinesis.is_some() && is_planned(&it.name));
+    names.extend(streamed.map(|it| format!("the Kinesis destination of {}", it.name)));
+    names.extend(cluster.plans.iter().map(|it| format!("backup plan {}", it.name)));
+    names.extend(cluster.objectives.iter().map(|it| format!("objective {}", it.name)));
+    (!names.is_empty()).then(|| {
+        format!(
+            "warning: this command recovers only tables; create these again: {}",
+            names.join(", ")
+        )
+    })
 }
 
 fn preview(plan: &Plan<'_>) -> Vec<Value> {

@@ -5,8 +5,9 @@ use crate::recovery::request::{RegionScope, Scope};
 use crate::recovery::selection::tests::{copy, described};
 use crate::recovery::selection::{LostCluster, select};
 use meridian_admin::types::{
-    Archive, Archived, ArchivedKind, DescribedArchiving, DescribedGlobalTable, RecoveredTable,
-    RegionDescription, RestoredHistory, VaultDescriptions,
+    Archive, Archived, ArchivedKind, BackupPlan, DescribedArchiving, DescribedGlobalTable,
+    KinesisStream, RecoveredTable, RegionDescription, RestoredHistory, TriggerDescription,
+    VaultDescriptions,
 };
 
 /// A history of region `r` that begins at the time 0.
@@ -426,4 +427,37 @@ fn in_its_own_cluster_a_region_name_never_stands_for_an_older_incarnation() {
     assert_eq!(chosen("r.2"), "r.1");
     let error = chosen("s");
     assert!(error.contains("--from-region r.2 for its last incarnation, or r.1"), "{error}");
+}
+
+#[test]
+fn a_warning_names_what_another_cluster_does_not_get_back() {
+    let warning = |descriptions: &[RegionDescription], listed_by: &str| {
+        let archived = vec![history(1, "t", 900)];
+        let listing =
+            Archive { cluster: Some(listed_by.to_owned()), archived, ..Archive::default() };
+        let stored =
+            VaultDescriptions { descriptions: descriptions.to_vec(), unreadable: Vec::new() };
+        let request = everything();
+        let source = Source::new(listing, String::new(), stored, &request).unwrap();
+        let lost = LostCluster::new(&source.stored.descriptions);
+        let selection = select(&Vec::from_iter(&source.entries), &lost, &request);
+        let scope = request.region_scope().unwrap();
+        let plan = plan::plan(&request, scope, &source, &lost, &selection).unwrap();
+        unrecovered_warning(&source, &plan)
+    };
+    let mut all = [archived("r", &[(1, "t")])];
+    assert_eq!(warning(&all, "new"), None);
+    assert!(warning(&[], "new").unwrap().contains("recovers no triggers"));
+    let trigger = |table: &str| TriggerDescription {
+        name: format!("on-{table}"),
+        table: table.to_owned(),
+        ..TriggerDescription::default()
+    };
+    all[0].cluster.triggers = vec![trigger("t"), trigger("other")];
+    all[0].cluster.plans = vec![BackupPlan { name: "daily".to_owned(), ..BackupPlan::default() }];
+    all[0].tables[0].kinesis = Some(KinesisStream::default());
+    let text = warning(&all, "new").unwrap();
+    let expected = ": trigger on-t, the Kinesis destination of t, backup plan daily";
+    assert!(text.ends_with(expected), "{text}");
+    assert_eq!(warning(&all, ""), None, "the cluster has lost only the region");
 }
