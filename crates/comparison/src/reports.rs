@@ -169,7 +169,8 @@ fn split_majority(groups: &[Vec<u64>]) -> (Vec<u64>, Vec<u64>) {
 #[boxed]
 pub async fn start(comparator: &Arc<Comparator>, table: Option<&str>) -> Result<(), AdminError> {
     require_level(&comparator.node)?;
-    let state = comparator.node.control.region_state();
+    // The caller skips a region that does not find the table.
+    let state = comparator.node.await_region_quorum().await?;
     let ids = |name: &str| {
         let named = state
             .tables()

@@ -152,6 +152,8 @@ pub async fn handle(
             }))
         }
         Request::Start { tables } => {
+            // A node that lags would skip the partitions that it does not know yet.
+            node.await_region_quorum().await.map_err(|e| e.to_string())?;
             current_schedule(comparator)?.request(tables.as_deref());
             comparator.requested.notify_one();
             comparator.save().await;

@@ -1,7 +1,10 @@
 //! Background comparisons report planted differences, and nothing else.
 
 use super::harness::region::Region;
-use super::harness::testing::{Cluster, answered, change, delete, eventually, get, put};
+use super::harness::stalled_replica::StalledReplica;
+use super::harness::testing::{
+    Cluster, answered, change, definition, delete, eventually, get, put,
+};
 use super::sleep::idle::fall_asleep;
 use super::splits::split_all;
 use futures_util::future::{join, join_all};
@@ -23,17 +26,6 @@ use meridian_storage::{Batch, EngineKind};
 use serde_json::json;
 use std::cell::Cell;
 use std::time::Duration;
-
-/// Returns once the table serves on every node. A coordinator that still sees it as Creating ignores a request to
-/// compare it.
-async fn start_region() -> Region {
-    let region = Region::start(EngineKind::Lsm).await;
-    for node in region.nodes.values() {
-        eventually("the table serves", async || node.table("t").is_some_and(|it| it.serves()))
-            .await;
-    }
-    region
-}
 
 /// The only table of a node, which may be a witness.
 fn table_id(node: &Node) -> TableId {
@@ -136,7 +128,7 @@ async fn under_load<T>(nodes: &[&Node], work: impl Future<Output = T>) -> T {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_differs_is_reported_and_replaced_under_load() {
-    let region = start_region().await;
+    let region = Region::start(EngineKind::Lsm).await;
     let node = region.node(1);
     // Hashing takes several steps.
     for n in 0..12 {
@@ -167,7 +159,7 @@ async fn a_leader_that_differs_is_reported_and_replaced_under_load() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_that_would_lose_the_majority_is_refused() {
-    let mut region = start_region().await;
+    let mut region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     let coordinator = id.0 % 3 + 1;
@@ -191,7 +183,7 @@ async fn a_replacement_that_would_lose_the_majority_is_refused() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split() {
-    let mut region = start_region().await;
+    let mut region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     let coordinator = id.0 % 3 + 1;
@@ -216,7 +208,7 @@ async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
-    let mut region = start_region().await;
+    let mut region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "a", "v").await;
     put(region.node(1), "b", "w").await;
     let id = partition_of(region.node(1), "a");
@@ -242,7 +234,7 @@ async fn a_comparison_ends_a_difference_that_only_other_nodes_know() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sleeping_replicas_are_compared_asleep_and_the_result_survives_a_restart() {
-    let mut region = start_region().await;
+    let mut region = Region::start(EngineKind::Lsm).await;
     put(region.node(1), "lost", "v").await;
     let id = partition_of(region.node(1), "lost");
     fall_asleep(region.nodes.values()).await;
@@ -411,4 +403,22 @@ async fn comparisons_require_a_finalized_upgrade() {
     let started = cluster.node(1).call(AdminCall::StartComparisons { table: None }).await;
     assert!(matches!(started, Err(AdminError::Refused(_))), "{started:?}");
     cluster.stop().await;
+}
+
+#[tokio::test]
+async fn no_comparison_counts_as_started_while_a_catalog_lags() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let replica = StalledReplica::install(&mut region).await;
+    let node = region.node(1);
+    replica.stall_at("").await;
+    let create = async || node.create_table("new", definition(), Vec::new()).await;
+    change(create, || node.table("new").is_some()).await;
+    let start = || AdminCall::StartComparisons { table: Some("new".into()) };
+    for asked in [node, &replica.node] {
+        let started = asked.call(start()).await;
+        assert!(matches!(started, Err(AdminError::Unavailable(_))), "{started:?}");
+    }
+    replica.resume().await;
+    answered(async || node.call(start()).await).await;
+    region.stop().await;
 }
