@@ -165,6 +165,22 @@ pub(super) fn differences(first: &RegionDump, other: &RegionDump) -> Vec<String>
     found
 }
 
+/// Describes what `region` holds under each key where `other` has something else.
+pub(super) fn suspected_stalls(region: &RegionDump, other: &RegionDump) -> Vec<String> {
+    let describe = |key: &String, held: &str| {
+        format!("key {key}: {} still has {held}, unlike {}", region.region, other.region)
+    };
+    let mut found = Vec::new();
+    for (key, item) in &region.items {
+        if other.items.get(key).is_none_or(|theirs| theirs.version != item.version) {
+            found.push(describe(key, &format!("version {}", item.version)));
+        }
+    }
+    let absent = other.items.keys().filter(|key| !region.items.contains_key(*key));
+    found.extend(absent.map(|key| describe(key, "nothing")));
+    found
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -213,6 +229,20 @@ mod tests {
         assert_eq!(compare("7:10@1.0", "7:9@1.0"), compare("8:0@1.0", "7:9@1.0"));
         assert_eq!(compare("7:9@1.0", "7:10@2.0"), compare("7:9@1.0", "8:0@2.0"));
         assert_ne!(compare("8:0@1.0", "7:9@1.0"), compare("9:0@1.0", "8:0@1.0"));
+    }
+
+    #[test]
+    fn writes_and_deletes_in_another_region_do_not_change_a_suspected_stall() {
+        let empty = dump("stalled", &[]);
+        let outdated = dump("stalled", &[entry("a", "1", "5")]);
+        let written = |version: &str| dump("busy", &[entry("a", "2", version)]);
+        let absent = suspected_stalls(&empty, &written("6"));
+        assert_eq!(absent.len(), 1);
+        assert_eq!(absent, suspected_stalls(&empty, &written("7")));
+        let kept = suspected_stalls(&outdated, &written("6"));
+        assert_eq!(kept.len(), 1);
+        assert_eq!(kept, suspected_stalls(&outdated, &dump("busy", &[])));
+        assert!(suspected_stalls(&outdated, &written("5")).is_empty());
     }
 
     #[test]

@@ -38,6 +38,7 @@ pub async fn compare(
         comparison.entries += actual.len();
         let subject = format!("index {index} in {}", region.name);
         comparison.differences.extend(differences(&subject, &expected, &actual));
+        comparison.suspected_stalls.extend(suspected_stalls(&subject, &expected, &actual));
     }
     Ok(comparison)
 }
@@ -91,6 +92,16 @@ fn differences(subject: &str, expected: &Entries, actual: &Entries) -> Vec<Strin
     found
 }
 
+/// Describes what the index holds under each key where the item has something else.
+fn suspected_stalls(subject: &str, expected: &Entries, actual: &Entries) -> Vec<String> {
+    let differing = expected.iter().filter(|(key, hash)| actual.get(*key) != Some(*hash));
+    let descriptions = differing.map(|(key, _)| {
+        let held = actual.get(key).map_or("nothing", String::as_str);
+        format!("{subject} still shows {held} under {key}, unlike the item")
+    });
+    descriptions.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -103,6 +114,16 @@ mod tests {
 
     fn entries(list: &[(&str, &str)]) -> Entries {
         list.iter().map(|(key, hash)| ((*key).to_owned(), (*hash).to_owned())).collect()
+    }
+
+    #[test]
+    fn writes_to_an_item_do_not_change_a_suspected_stall_of_its_index() {
+        let actual = entries(&[("a", "1"), ("c", "1")]);
+        let suspected = |hash: &str| {
+            suspected_stalls("index", &entries(&[("a", hash), ("b", hash), ("c", "1")]), &actual)
+        };
+        assert_eq!(suspected("2").len(), 2);
+        assert_eq!(suspected("2"), suspected("3"));
     }
 
     #[test]

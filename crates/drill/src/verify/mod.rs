@@ -5,7 +5,7 @@
 //! local indexes. Regions are compared item by item, including versions. Global indexes are
 //! compared entry by entry with the items of their region. A table that is being written always has
 //! changes in flight, so the comparison is repeated and only differences that stay exactly the same
-//! are counted.
+//! are counted. So is a key under which one side stays the same through many passes, and always differs from the other.
 //!
 //! # Invariants
 //!
@@ -45,6 +45,9 @@ use meridian_client::dynamo::{Client, Operation, Outcome};
 const LISTED_MAX: usize = 20;
 /// How long differences may persist before they count.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of passes that must find a suspected stall. An item that is repeatedly created and deleted looks like one
+/// in at most a quarter of the passes.
+const STALL_PASSES_MIN: u32 = 10;
 /// How long a comparison is retried while it fails with a different error each time, as it does while partitions split.
 const CHANGING_ERROR_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between comparisons.
@@ -78,6 +81,8 @@ pub struct Comparison {
     pub entries: usize,
     /// Descriptions of the differences.
     pub differences: Vec<String>,
+    /// Descriptions of only one side of each difference, which writes to the other side do not change.
+    suspected_stalls: Vec<String>,
 }
 
 /// Compares the tables and prints the results. The exit status is 0 only if there are no differences.
@@ -166,21 +171,35 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     mut compare: impl FnMut() -> F,
 ) -> anyhow::Result<Comparison> {
     let began = Instant::now();
-    let mut before: Option<Vec<String>> = None;
+    let mut before: Option<Comparison> = None;
+    let mut passes = 0;
     let mut errors: BTreeSet<String> = BTreeSet::new();
     loop {
         let compared = compare().await;
         let is_late = began.elapsed() >= CONVERGENCE_TIMEOUT;
         match compared {
             Ok(mut comparison) => {
-                let is_first = before.is_none();
+                passes += 1;
                 if let Some(before) = &before {
-                    comparison.differences = persistent_differences(before, comparison.differences);
+                    comparison.differences =
+                        persistent_differences(&before.differences, comparison.differences);
+                    comparison.suspected_stalls = persistent_differences(
+                        &before.suspected_stalls,
+                        comparison.suspected_stalls,
+                    );
                 }
-                if comparison.differences.is_empty() || (is_late && !is_first) {
+                if is_late && passes >= STALL_PASSES_MIN && comparison.differences.is_empty() {
+                    comparison.differences = std::mem::take(&mut comparison.suspected_stalls);
+                }
+                let is_settled = if comparison.differences.is_empty() {
+                    comparison.suspected_stalls.is_empty()
+                } else {
+                    is_late && passes > 1
+                };
+                if is_settled {
                     return Ok(comparison);
                 }
-                before = Some(comparison.differences);
+                before = Some(comparison);
             }
             Err(error) => {
                 let is_repeated = !errors.insert(format!("{error:#}"));
@@ -217,11 +236,14 @@ async fn compare_once(
         comparison.partitions += part.partitions;
         comparison.entries += part.entries;
         comparison.differences.extend(part.differences);
+        comparison.suspected_stalls.extend(part.suspected_stalls);
         dumps.extend(dump);
     }
     comparison.items = dumps.first().map_or(0, |dump| dump.items.len());
     for other in dumps.iter().skip(1) {
         comparison.differences.extend(dump::differences(&dumps[0], other));
+        comparison.suspected_stalls.extend(dump::suspected_stalls(&dumps[0], other));
+        comparison.suspected_stalls.extend(dump::suspected_stalls(other, &dumps[0]));
     }
     Ok(comparison)
 }
@@ -347,6 +369,26 @@ mod tests {
         assert_eq!(persistent_differences(&before, now), Vec::<String>::new());
         let now = text(&["key a: one has version 5", "key b: one has version 6"]);
         assert_eq!(persistent_differences(&before, now), text(&["key a: one has version 5"]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_suspected_stall_counts_only_after_many_passes_however_slow_they_are() {
+        for (suspect_passes, expected) in [(3, 0), (u32::MAX, 1)] {
+            let mut pass = 0;
+            let compare = || {
+                pass += 1;
+                let mut comparison = Comparison::default();
+                if pass <= suspect_passes {
+                    comparison.differences.push(format!("one has version {pass}, two has nothing"));
+                    comparison.suspected_stalls.push("two has nothing".to_owned());
+                }
+                async move {
+                    tokio::time::sleep(CONVERGENCE_TIMEOUT).await;
+                    anyhow::Ok(comparison)
+                }
+            };
+            assert_eq!(compare_until_stable(compare).await.unwrap().differences.len(), expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]
