@@ -66,6 +66,11 @@ impl Recovery {
         Recovery { outcome, rto_ms, proven_ms: proven / MS, has_outlasted_fault: false, note: None }
     }
 
+    pub fn unknown(reason: &str) -> Recovery {
+        let recovery = Recovery::new(TableOutcome::NotMeasured, Figure::unknown(reason), 0);
+        Recovery { note: Some(reason.to_owned()), ..recovery }
+    }
+
     #[must_use]
     pub fn worst(self, other: Recovery) -> Recovery {
         let is_other_worse = outcome_rank(&other.outcome) > outcome_rank(&self.outcome);

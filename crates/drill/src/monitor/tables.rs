@@ -7,9 +7,10 @@
 //! - After an outage, every table is probed while a region is silent, because an RPO limit stops writes only later.
 //!   Otherwise a table is probed only until it accepts writes.
 //! - A table that was down until its only copy returned is unavailable, not recovered.
+//! - An incomplete replica is no copy, and neither is an unrelated table of the same name.
 //! - An RPO is reported only after the failback of the lost region, which proves that its writes have arrived.
 //!
-//! Tested by `monitor/tests.rs`, and on real processes by `tests/operations/drills/test_table_rto.py`.
+//! Tested below, by `monitor/tests.rs`, and on real processes by `tests/operations/drills/test_table_rto.py`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use meridian_admin::tool_tables::is_application_table;
-use meridian_admin::types::{Objectives, RegionState, StrandedTables};
+use meridian_admin::types::{Objectives, RegionState, ReplicaState, StrandedTables, Table};
 use meridian_admin::{calls, objectives};
 use meridian_client::cluster_file::{Cluster, Region};
 use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation};
@@ -44,10 +45,30 @@ const UPDATE_PERIOD: Duration = Duration::from_secs(10);
 const FAILBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const STRANDED_ATTEMPTS_MAX: u32 = 3;
 
+/// The tables of a region by name, each with its description if the admin API has returned one.
+type RegionTables = BTreeMap<String, Option<Table>>;
+
+/// Whether the table of this name in `region` has no complete replica elsewhere.
+fn is_only_copy(tables: &BTreeMap<String, RegionTables>, region: &str, name: &str) -> bool {
+    match tables.get(region).and_then(|listed| listed.get(name)) {
+        None => false,
+        Some(None) => tables.values().filter(|listed| listed.contains_key(name)).count() == 1,
+        Some(Some(table)) => {
+            table.replicas.iter().all(|it| it.region == region || it.status != ReplicaState::Active)
+        }
+    }
+}
+
+/// Whether regions have unrelated tables of this name. The replicas of a table share an id.
+fn has_namesake(tables: &BTreeMap<String, RegionTables>, name: &str) -> bool {
+    let described = tables.values().filter_map(|listed| listed.get(name)?.as_ref());
+    BTreeSet::from_iter(described.map(|table| table.id)).len() > 1
+}
+
 #[derive(Default)]
 struct TableCatalog {
-    /// The names of the tables, by region.
-    tables: BTreeMap<String, Vec<String>>,
+    /// By region.
+    tables: BTreeMap<String, RegionTables>,
     /// Absent until the admin API has returned them.
     objectives: Option<Objectives>,
     has_admin: bool,
@@ -79,17 +100,17 @@ impl Inventory {
         loop {
             let mut has_admin = false;
             for region in &self.cluster.regions {
-                let names: Option<Vec<String>> =
+                let listed: Option<RegionTables> =
                     match application_tables(&self.cluster, &region.name).await {
                         Ok(tables) => {
                             has_admin = true;
-                            Some(tables.into_iter().map(|table| table.name).collect())
+                            Some(tables.into_iter().map(|it| (it.name.clone(), Some(it))).collect())
                         }
-                        Err(_) => list_tables(&self.clients, region).await,
+                        Err(_) => self.list_without_admin(region).await,
                     };
-                if let Some(mut names) = names {
-                    names.retain(|name| *name != self.own_table && is_application_table(name));
-                    self.catalog.borrow_mut().tables.insert(region.name.clone(), names);
+                if let Some(mut listed) = listed {
+                    listed.retain(|name, _| *name != self.own_table && is_application_table(name));
+                    self.catalog.borrow_mut().tables.insert(region.name.clone(), listed);
                 }
             }
             self.catalog.borrow_mut().has_admin |= has_admin;
@@ -100,6 +121,19 @@ impl Inventory {
             let is_audited = !self.catalog.borrow().has_admin;
             sleep(if is_audited { AUDITED_REFRESH_PERIOD } else { REFRESH_PERIOD }).await;
         }
+    }
+
+    /// Keeps the descriptions that the admin API returned earlier.
+    async fn list_without_admin(&self, region: &Region) -> Option<RegionTables> {
+        let names = list_tables(&self.clients, region).await?;
+        let catalog = self.catalog.borrow();
+        let earlier = catalog.tables.get(&region.name);
+        let mut listed = RegionTables::new();
+        for name in names {
+            let description = earlier.and_then(|tables| tables.get(&name)).cloned().flatten();
+            listed.insert(name, description);
+        }
+        Some(listed)
     }
 
     /// A warning about what a report of an outage lacks.
@@ -128,7 +162,8 @@ impl Inventory {
         latency_limit: Duration,
     ) -> Option<OutageTables> {
         let catalog = self.catalog.borrow();
-        let names: BTreeSet<String> = catalog.tables.values().flatten().cloned().collect();
+        let names: BTreeSet<String> =
+            catalog.tables.values().flat_map(BTreeMap::keys).cloned().collect();
         if names.is_empty() {
             return None;
         }
@@ -179,7 +214,7 @@ async fn list_tables_at(client: &Client) -> anyhow::Result<Vec<String>> {
 pub(super) struct OutageTables {
     prober: Prober,
     objectives: Objectives,
-    tables_by_region: BTreeMap<String, Vec<String>>,
+    tables_by_region: BTreeMap<String, RegionTables>,
     lost_region: Option<String>,
     pub(super) t0: Nanos,
     /// T0 since the Unix epoch.
@@ -274,22 +309,24 @@ impl OutageTables {
                 TableRpo::measured(span.writes, span.rpo_ms(self.t0_ms))
             });
             let objective = self.objectives.tables.get(table).copied().unwrap_or_default();
-            let has_copy = |names: &Vec<String>| names.iter().any(|name| name == table);
+            let has_copy = |listed: &RegionTables| listed.contains_key(table);
             let lost = self.lost_region.as_ref();
             let has_lost_copy = lost.and_then(|it| self.tables_by_region.get(it)).map(has_copy);
-            let copies = self.tables_by_region.values().filter(|names| has_copy(names)).count();
-            // Clients also leave a region that continues to serve its regional tables.
+            let has_namesake = has_namesake(&self.tables_by_region, table);
+            let only_region = lost.filter(|it| is_only_copy(&self.tables_by_region, it, table));
             let mut returned = None;
             let mut exemption = None;
-            if let Some(region) = lost
-                && has_lost_copy == Some(true)
-                && copies == 1
-                && let Availability::Down(down) = track.availability(&starts, Nanos::MAX)
-                && down.has_failures
-            {
-                exposure = Some(TableRpo::of_only_copy(region));
-                returned = down.until;
-                exemption = returned.map(|_| format!("it was down until {region} returned"));
+            if let Some(region) = only_region {
+                if has_namesake {
+                    exposure = Some(TableRpo::of_only_copy(region));
+                } else if let Availability::Down(down) = track.availability(&starts, Nanos::MAX)
+                    // Clients also leave a region that continues to serve its regional tables.
+                    && down.has_failures
+                {
+                    exposure = Some(TableRpo::of_only_copy(region));
+                    returned = down.until;
+                    exemption = returned.map(|_| format!("it was down until {region} returned"));
+                }
             }
             let criteria = TableCriteria {
                 starts: &starts,
@@ -298,6 +335,7 @@ impl OutageTables {
                 objective,
                 exposure,
                 has_lost_copy,
+                has_namesake,
                 ..TableCriteria::default()
             };
             results.push(TableTrial::judge(table, &track, &criteria));
@@ -332,4 +370,37 @@ async fn stranded_after_failback(
         }
     }
     anyhow::bail!("the cluster has no node")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_admin::types::TableReplica;
+
+    /// The table `t` in the regions `a` and `b`.
+    fn listed(copies: [Option<Table>; 2]) -> BTreeMap<String, RegionTables> {
+        let tables = copies.map(|copy| RegionTables::from([("t".to_owned(), copy)]));
+        ["a", "b"].map(str::to_owned).into_iter().zip(tables).collect()
+    }
+
+    #[test]
+    fn neither_a_namesake_nor_an_incomplete_replica_is_a_second_copy() {
+        let global = |status: ReplicaState| {
+            let replicas = vec![
+                TableReplica { region: "a".to_owned(), status: ReplicaState::Active },
+                TableReplica { region: "b".to_owned(), status },
+            ];
+            let table = Table { replicas, ..Table::default() };
+            listed([Some(table.clone()), Some(table)])
+        };
+        let unrelated = listed([1, 2].map(|id| Some(Table { id, ..Table::default() })));
+        for (tables, expected) in [
+            (global(ReplicaState::Active), [false, false]),
+            (global(ReplicaState::Creating), [true, false]),
+            (unrelated, [true, true]),
+            (listed([None, None]), [false, false]),
+        ] {
+            assert_eq!([is_only_copy(&tables, "a", "t"), has_namesake(&tables, "t")], expected);
+        }
+    }
 }

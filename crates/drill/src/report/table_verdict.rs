@@ -67,6 +67,8 @@ pub(crate) struct TableCriteria<'a> {
     /// Absent for a monitor, which judges by its probes alone.
     pub(crate) requests: Option<TableRequests>,
     pub(crate) has_lost_copy: Option<bool>,
+    /// Whether regions have unrelated tables of its name.
+    pub(crate) has_namesake: bool,
     pub(crate) assessment: Option<TableAssessment>,
 }
 
@@ -177,6 +179,10 @@ impl TableTrial {
             let of_requests = disturbance.recovery_of_requests(requests, track);
             traffic = Some(TrafficFigures::of(requests, of_requests.rto_ms.clone()));
             recovery = recovery.worst(of_requests);
+        }
+        if criteria.has_namesake && criteria.has_lost_copy == Some(true) {
+            let reason = "an unrelated table of its name may have taken its requests";
+            recovery = recovery.worst(Recovery::unknown(reason));
         }
         let rpo = criteria.exposure.clone().unwrap_or_else(|| {
             let unknown = Figure::unknown("no failback has listed its stranded writes");

@@ -43,6 +43,8 @@ const REDUNDANT_NODES_MIN: usize = 3;
 #[derive(Debug, Default)]
 struct Placement {
     regions: BTreeSet<String>,
+    /// The replicas of a table share an id, and unrelated tables of one name do not.
+    ids: BTreeSet<u64>,
     write_region: Option<String>,
     /// Whether the table is strong or has an RPO limit, and so rejects writes while regions cannot reach each other.
     needs_other_regions: bool,
@@ -200,6 +202,11 @@ impl ApplicationTables {
                 exposure: Some(copies.rpo(stranded, log, &impact.peers)),
                 requests: Some(traffic.of_table(table)),
                 has_lost_copy: copies.has_lost_copy(log),
+                has_namesake: self
+                    .expectations
+                    .tables
+                    .get(table)
+                    .is_some_and(|it| it.ids.len() > 1),
                 assessment: self.expectations.assessment(table).cloned(),
             };
             tables.push(TableTrial::judge(table, &track, &criteria));
@@ -245,6 +252,7 @@ impl Expectations {
             for table in application_tables(cluster, &region.name).await? {
                 let placement = found.tables.entry(table.name).or_default();
                 placement.regions.insert(region.name.clone());
+                placement.ids.insert(table.id);
                 let is_strong = table.consistency == Consistency::Strong;
                 placement.is_strong |= is_strong && !table.is_changing_regions;
                 placement.needs_other_regions |= is_strong || table.rpo_limit_ms.is_some();

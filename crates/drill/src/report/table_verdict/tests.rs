@@ -62,6 +62,20 @@ fn an_objective_is_missed_only_by_what_the_probes_prove() {
 }
 
 #[test]
+fn the_responses_of_a_namesake_prove_no_recovery() {
+    for (has_lost_copy, until_ms, expected) in [
+        (true, 11_500, (NotMeasured, None)),
+        (true, 52_000, (NotRecovered, Some(false))),
+        (false, 11_500, (Recovered, Some(true))),
+    ] {
+        let has_lost_copy = Some(has_lost_copy);
+        let criteria = TableCriteria { has_namesake: true, has_lost_copy, ..criteria() };
+        let result = judged("orders", 100, until_ms, &criteria).result;
+        assert_eq!((result.outcome, result.is_met), expected, "{has_lost_copy:?} {until_ms}");
+    }
+}
+
+#[test]
 fn a_refused_probe_does_not_hide_an_earlier_miss() {
     for (until_ms, is_met) in [(11_500, None), (45_000, Some(false)), (90_000, Some(false))] {
         let mut track = probed(ProbeHistory::new(100 * MS, None), 0, &[0..0, 10_000..until_ms]);
