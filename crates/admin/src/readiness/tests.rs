@@ -104,6 +104,15 @@ fn refused_in_a() -> Case {
 }
 
 #[test]
+fn an_unknown_lag_does_not_pass_for_one_within_the_rpo_limit() {
+    let mut case = refused_in_a();
+    case.copy("c").lag_ms.remove("a");
+    let loss = case.loss("b");
+    let is_named = loss.problems.iter().any(|it| it.contains("RPO limit may stop the writes in a"));
+    assert!(!loss.is_ready && is_named, "{loss:?}");
+}
+
+#[test]
 fn a_refused_write_is_not_resent_to_an_abandoned_region_or_one_that_is_catching_up() {
     refused_in_a().expect("b", FailsOver, "c", "");
     let mut case = refused_in_a();
