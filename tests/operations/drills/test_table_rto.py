@@ -89,6 +89,24 @@ def test_a_drill_measures_each_table(program, folder, fault, seconds=20):
         check(cluster.client().call("Scan", {"TableName": "idle"})["Count"] == 0, "a probe wrote an item")
 
 
+@pytest.mark.soak(minutes=3)
+def test_a_drill_counts_the_stranded_writes_of_an_automatic_failback(program, folder):
+    # The second step gives the cluster time to fail the region back. The second trial begins at the resulting epoch.
+    scenario = folder / "scenario.toml"
+    scenario.write_text(
+        '[[step]]\nfault = "isolate"\nfor = "25s"\n'
+        '[[step]]\nat = "45s"\nfault = "pause-replication"\nfor = "3s"\n'
+    )
+    with small_playground(program, folder) as cluster:
+        cluster.client().create_table("orders", cluster.regions[1:])
+        words = ["run", scenario, "--yes", "--trials", 2, *LIGHT]
+        with Load(cluster.client(), "orders", CLIENT_RATE), Drill(cluster, *words) as drill:
+            report = drill.finish("passed")
+        for trial in report["trials"]:
+            stranded = {one["table"]: one["stranded"] for one in trial["user_tables"]}
+            check(stranded.get("orders", 0) > 0, f"the trial counted the stranded writes {stranded}")
+
+
 @pytest.mark.soak(minutes=2)
 def test_the_monitor_measures_each_table(program, folder):
     with small_playground(program, folder) as cluster, contextlib.ExitStack() as held:

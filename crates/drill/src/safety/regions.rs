@@ -104,6 +104,12 @@ impl Operator {
         if operation == Operation::Evacuate {
             self.record_departure(name, Departure::Evacuation)?;
         }
+        // The earlier claim also covers a request that a killed drill has sent, and an automatic failback.
+        let mut first_epoch = earlier_claim.expected.first().map_or(region.epoch, |it| it.0);
+        if operation == Operation::Failback && region.state != RegionState::Draining {
+            let mut unanswered = self.unanswered_failbacks.borrow_mut();
+            first_epoch = *unanswered.entry(name.to_owned()).or_insert(first_epoch);
+        }
         self.edit_claim(name, |claim| {
             claim.expected = outcomes(&region, change);
             claim.disrupted = true;
@@ -130,19 +136,12 @@ impl Operator {
                 node.send(&self.attach_lease(calls::evacuate_region(name, &request))).await?;
             }
             Operation::Failback => {
-                // The claim also covers a request that a killed drill has sent.
-                let claimed_epoch = earlier_claim.expected.first().map_or(region.epoch, |it| it.0);
-                let first_epoch = *self
-                    .unanswered_failbacks
-                    .borrow_mut()
-                    .entry(name.to_owned())
-                    .or_insert(claimed_epoch);
                 let call = calls::fail_back_region(name, &FailbackRequest::default());
                 let done = node.send(&self.attach_lease(call)).await?;
                 self.unanswered_failbacks.borrow_mut().remove(name);
                 self.narrow_claim(name, done.epoch, &done.state)?;
                 // The writes of an earlier failback do not belong to this outage. However, if the epoch has advanced,
-                // the response repeats that of the drill's own failback.
+                // the response repeats that of the drill's own failback, or of an automatic one.
                 let is_of_earlier_outage = done.unchanged && done.epoch == first_epoch;
                 let done = if is_of_earlier_outage { Failback::default() } else { done };
                 // The claim is cleared first, so that an unreachable router never causes a second failback.
@@ -215,7 +214,9 @@ impl Operator {
         }
         let (region, claim) = self.drill_caused_state(name).await?;
         let is_unanswered = self.unanswered_failbacks.borrow().contains_key(name);
-        if region.state != RegionState::Active || claim.had_outage || is_unanswered {
+        // Only an automatic failback leaves an Active region at an epoch that the drill has not claimed.
+        let is_unlisted = claim.expected.iter().all(|(epoch, _)| *epoch != region.epoch);
+        if region.state != RegionState::Active || claim.had_outage || is_unanswered || is_unlisted {
             return Ok(true);
         }
         let routers = admin::responding_routers(&cluster).await?;
