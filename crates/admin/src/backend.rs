@@ -378,6 +378,7 @@ pub enum AdminCall {
     },
     StartComparisons {
         table: Option<String>,
+        run: Option<u64>,
     },
     ReplaceReplica(crate::types::ReplaceReplicaRequest),
     Identities(IdentityCall),

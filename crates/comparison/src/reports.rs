@@ -4,17 +4,18 @@
 //!
 //! - Only a replica that a comparison has found to differ is replaced, and only from the majority unless the operator
 //!   names the source.
+//! - A run lacks every comparison of the catalog that no node has confirmed, whichever node should coordinate it.
 //!
 //! Tested below and by `cluster_tests/comparison.rs` of `meridian-node`.
 
 use crate::schedule::DIFFERENCES_MAX;
-use crate::serve::{call, current_schedule};
+use crate::serve::{call, current_schedule, required_subjects};
 use crate::state::Comparator;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
-    ComparisonProgress, Comparisons, DifferingItems, DifferingReplicas, ReplaceReplicaRequest,
-    ReplicaReplaced,
+    ComparisonProgress, Comparisons, ComparisonsStarted, DifferingItems, DifferingReplicas,
+    ReplaceReplicaRequest, ReplicaReplaced,
 };
 use meridian_base::boxed;
 use meridian_base::{NodeId, TableId};
@@ -167,7 +168,11 @@ fn split_majority(groups: &[Vec<u64>]) -> (Vec<u64>, Vec<u64>) {
 
 /// Starts the comparisons of one table, including its global indexes and its witness, or of all tables.
 #[boxed]
-pub async fn start(comparator: &Arc<Comparator>, table: Option<&str>) -> Result<(), AdminError> {
+pub async fn start(
+    comparator: &Arc<Comparator>,
+    table: Option<&str>,
+    run: Option<u64>,
+) -> Result<ComparisonsStarted, AdminError> {
     require_level(&comparator.node)?;
     // The caller skips a region that does not find the table.
     let state = comparator.node.await_region_quorum().await?;
@@ -179,17 +184,28 @@ pub async fn start(comparator: &Arc<Comparator>, table: Option<&str>) -> Result<
         let ids: Vec<u64> = named.map(|table| table.id.0).collect();
         if ids.is_empty() { Err(AdminError::table_not_found(name)) } else { Ok(ids) }
     };
-    let request = Request::Start { tables: table.map(ids).transpose()? };
-    match call_region(comparator, &request, NODE_TIMEOUT)
-        .await
-        .iter()
-        .find(|(_, response)| response.is_none())
-    {
-        None => Ok(()),
-        Some((id, _)) => Err(AdminError::Unavailable(format!(
-            "node {id} is down or not ready, so not all comparisons were started; see `meridian admin status`"
-        ))),
+    let tables = table.map(ids).transpose()?;
+    let run = run.filter(|_| comparator.node.feature_level().allows(Feature::ComparisonRuns));
+    let request = match run {
+        Some(run) => Request::Run { run, tables: tables.clone() },
+        None => Request::Start { tables: tables.clone() },
+    };
+    let mut compared = BTreeSet::new();
+    for (id, response) in call_region(comparator, &request, NODE_TIMEOUT).await {
+        let Some(response) = response else {
+            return Err(AdminError::Unavailable(format!(
+                "node {id} is down or not ready, so not all comparisons were started; see `meridian admin status`"
+            )));
+        };
+        if let Response::Compared(subjects) = response {
+            compared.extend(subjects);
+        }
     }
+    let remaining = run.map(|_| {
+        let required = required_subjects(&comparator.node, tables.as_deref());
+        required.iter().filter(|subject| !compared.contains(*subject)).count() as u64
+    });
+    Ok(ComparisonsStarted { remaining })
 }
 
 #[boxed]

@@ -5,6 +5,7 @@
 //! - Due times derive from stored wall clock times, so a restart postpones nothing.
 //! - The comparison that has been due the longest runs first, and one that fails waits behind the others.
 //! - Only a comparison that began after a request satisfies it.
+//! - A comparison counts for a run only if it began after this process first heard of the run. No clock is involved.
 //! - Item keys are never stored, because the file is not encrypted.
 //!
 //! Tested below.
@@ -12,7 +13,7 @@
 use crate::shared::{SharedResults, shareable};
 use meridian_replica::messages::comparison::{Difference, SharedResult, Subject, Summary};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ const FORMAT: u32 = 1;
 const SOON_MS: u64 = 3_600_000;
 const BACKOFF_MS_MIN: u64 = 1_000;
 const BACKOFF_MS_MAX: u64 = 600_000;
+/// The number of runs that a node remembers. A forgotten run compares again.
+const RUNS_MAX: usize = 64;
 /// The maximum number of differences that one node reports.
 pub const DIFFERENCES_MAX: usize = 100;
 
@@ -42,6 +45,15 @@ struct Record {
     difference: Option<Difference>,
     #[serde(skip)]
     failure: Option<Failure>,
+    /// The number of the latest run when the last completed comparison began.
+    #[serde(skip)]
+    run_number: u64,
+}
+
+/// An operator's run, which the node numbers from 1 in the order of arrival.
+struct Run {
+    id: u64,
+    number: u64,
 }
 
 #[derive(Clone)]
@@ -55,6 +67,7 @@ struct Failure {
 pub struct Attempt {
     pub subject: Subject,
     requests: u64,
+    run_number: u64,
 }
 
 pub struct Schedule {
@@ -62,13 +75,20 @@ pub struct Schedule {
     records: BTreeMap<Subject, Record>,
     /// `None` until the feature level allows it.
     shared: Option<SharedResults>,
+    runs: VecDeque<Run>,
     is_unsaved: bool,
 }
 
 impl Schedule {
     pub fn new(interval: Option<Duration>) -> Self {
         let interval_ms = interval.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
-        Schedule { interval_ms, records: BTreeMap::new(), shared: None, is_unsaved: false }
+        Schedule {
+            interval_ms,
+            records: BTreeMap::new(),
+            shared: None,
+            runs: VecDeque::new(),
+            is_unsaved: false,
+        }
     }
 
     pub fn load(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -155,6 +175,36 @@ impl Schedule {
         }
     }
 
+    /// Requests the comparisons that a run still lacks, and returns those that it has.
+    pub fn continue_run(&mut self, id: u64, tables: Option<&[u64]>) -> Vec<Subject> {
+        let known = self.runs.iter().find(|run| run.id == id).map(|run| run.number);
+        let number = known.unwrap_or(self.latest_run_number() + 1);
+        if known.is_none() {
+            if self.runs.len() == RUNS_MAX {
+                self.runs.pop_front();
+            }
+            self.runs.push_back(Run { id, number });
+            self.request(tables);
+        }
+        let mut compared = Vec::new();
+        for (subject, record) in &mut self.records {
+            if tables.is_some_and(|tables| !tables.contains(&subject.table)) {
+                continue;
+            }
+            if record.run_number >= number {
+                compared.push(*subject);
+            } else if record.requests == 0 {
+                record.requests = 1;
+                self.is_unsaved = true;
+            }
+        }
+        compared
+    }
+
+    fn latest_run_number(&self) -> u64 {
+        self.runs.back().map_or(0, |run| run.number)
+    }
+
     fn periodic_due_ms(&self, record: &Record) -> Option<u64> {
         let is_settled = record.has_completed && record.difference.is_none();
         let delay_ms = self.interval_ms.map(|ms| if is_settled { ms } else { ms.min(SOON_MS) })?;
@@ -162,14 +212,15 @@ impl Schedule {
     }
 
     pub fn next_due(&self, now_ms: u64) -> Option<Attempt> {
+        let run_number = self.latest_run_number();
         let due = self.records.iter().filter_map(|(subject, record)| {
             let due_ms = match &record.failure {
                 Some(failure) => failure.at_ms + failure.backoff_ms,
                 None if record.requests > 0 => 0,
                 None => self.periodic_due_ms(record)?,
             };
-            (due_ms <= now_ms)
-                .then_some((due_ms, Attempt { subject: *subject, requests: record.requests }))
+            let attempt = Attempt { subject: *subject, requests: record.requests, run_number };
+            (due_ms <= now_ms).then_some((due_ms, attempt))
         });
         due.min_by_key(|(due_ms, _)| *due_ms).map(|(_, attempt)| attempt)
     }
@@ -193,6 +244,7 @@ impl Schedule {
                     requests,
                     difference,
                     failure: None,
+                    run_number: attempt.run_number,
                 };
                 self.is_unsaved = true;
             }
@@ -285,6 +337,31 @@ mod tests {
         schedule.finish(running, Ok(None), 0);
         schedule.finish(schedule.next_due(0).unwrap(), Ok(None), 0);
         assert!(schedule.next_due(0).is_none());
+    }
+
+    #[test]
+    fn a_run_counts_only_comparisons_that_began_after_it() {
+        let tables = Some([1].as_slice());
+        let parent = subjects()[0];
+        let child = Subject { partition: 20, ..parent };
+        let mut schedule = weekly(None, 0);
+        schedule.request(tables);
+        let earlier = schedule.next_due(0).unwrap();
+        assert!(schedule.continue_run(7, tables).is_empty());
+        schedule.finish(earlier, Ok(None), 0);
+        assert!(schedule.continue_run(7, tables).is_empty());
+
+        // The partition splits while its request is pending.
+        schedule.assign(vec![child], 0);
+        assert!(schedule.continue_run(7, tables).is_empty());
+        schedule.finish(schedule.next_due(0).unwrap(), Ok(None), 0);
+        assert_eq!(schedule.continue_run(7, tables), [child]);
+        assert!(schedule.next_due(0).is_none());
+
+        let mut restarted = Schedule::new(None);
+        restarted.load(&schedule.take_unsaved().unwrap()).unwrap();
+        assert!(restarted.continue_run(7, tables).is_empty() && restarted.next_due(0).is_some());
+        assert!(schedule.continue_run(8, tables).is_empty());
     }
 
     #[test]

@@ -159,6 +159,13 @@ pub async fn handle(
             comparator.save().await;
             Response::Done
         }
+        Request::Run { run, tables } => {
+            node.await_region_quorum().await.map_err(|e| e.to_string())?;
+            let compared = current_schedule(comparator)?.continue_run(run, tables.as_deref());
+            comparator.requested.notify_one();
+            comparator.save().await;
+            Response::Compared(compared)
+        }
         Request::Summary { with_keys } => Response::Summary(
             current_schedule(comparator)?.summary(node.options.clock.now_ms(), with_keys),
         ),
@@ -264,6 +271,21 @@ pub(super) fn current_schedule(
         schedule.share(&all);
     }
     Ok(schedule)
+}
+
+/// The subjects of these tables, or of all, that the region must compare. The other regions of a strong table compare
+/// a partition that has no voter here.
+pub(super) fn required_subjects(node: &NodeContext, tables: Option<&[u64]>) -> Vec<Subject> {
+    let state = node.control.region_state();
+    let mut required = Vec::new();
+    for (subject, _) in subjects(node).1 {
+        let record = state.partitions().get(&PartitionId(subject.partition));
+        let has_voters = record.is_none_or(|it| !it.replicas.voters.is_empty());
+        if has_voters && tables.is_none_or(|tables| tables.contains(&subject.table)) {
+            required.push(subject);
+        }
+    }
+    required
 }
 
 /// The subjects that this node coordinates, and all those of its region with the parents of their partitions.

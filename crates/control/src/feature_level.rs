@@ -168,6 +168,8 @@ pub enum Feature {
     VectorCapacity,
     /// The response with which a node refuses to replace its replica.
     ReplacementRefusals,
+    /// The messages that tell which comparisons have completed since an operator's run began.
+    ComparisonRuns,
     /// The marker of a replica that may lack its initial load. An older node would not remove it with the replica.
     LoadMarkers,
     /// Backups that share the objects of the archive: their commands, their records and their objects.
@@ -265,6 +267,7 @@ impl Feature {
             Feature::BackupCurrency => FeatureLevel(4),
             Feature::VectorCapacity => FeatureLevel(4),
             Feature::ReplacementRefusals => FeatureLevel(4),
+            Feature::ComparisonRuns => FeatureLevel(5),
             Feature::AutomaticLosses => FeatureLevel(5),
             Feature::FormerWriteRegions => FeatureLevel(5),
             Feature::EarlierIncarnations => FeatureLevel(5),
@@ -344,6 +347,7 @@ impl Feature {
             Feature::BackupCurrency => "recording which writes a backup holds",
             Feature::VectorCapacity => "counting the capacity of vectors in a page",
             Feature::ReplacementRefusals => "reporting a refused replacement",
+            Feature::ComparisonRuns => "confirming that every partition was compared",
             Feature::FormerWriteRegions => "recording the former write regions of a table",
             Feature::AutomaticLosses => "recording what marked a region Lost",
             Feature::RestoreProvenance => "recording the source and the changes of a restore",

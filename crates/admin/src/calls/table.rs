@@ -238,8 +238,8 @@ routes! {
     comparisons(): GET "/admin/comparisons", ComparisonsQuery => Comparisons,
         READ.operate_if("keys"), |request| AdminCall::Comparisons { keys: request.query()?.keys };
     /// Makes the comparisons of the node's region due now.
-    start_comparisons(): POST "/admin/comparisons/start", StartComparisonsRequest => Empty,
-        OPERATE, |request| AdminCall::StartComparisons { table: request.body()?.table };
+    start_comparisons(): POST "/admin/comparisons/start", StartComparisonsRequest => ComparisonsStarted,
+        OPERATE, |request| AdminCall::StartComparisons { table: request.body()?.table, run: request.body()?.run };
     /// Overwrites a replica that differs with a copy of another.
     replace_replica(): POST "/admin/comparisons/replace", ReplaceReplicaRequest => ReplicaReplaced,
         OPERATE, |request| AdminCall::ReplaceReplica(request.body()?);

@@ -133,11 +133,8 @@ impl AdminBackend for Node {
             AdminCall::Comparisons { keys } => {
                 reports::show(&self.comparator, keys).await?.to_json()
             }
-            AdminCall::StartComparisons { table } => {
-                reports::start(&self.comparator, table.as_deref())
-                    .await
-                    .map(|()| Empty {})?
-                    .to_json()
+            AdminCall::StartComparisons { table, run } => {
+                reports::start(&self.comparator, table.as_deref(), run).await?.to_json()
             }
             AdminCall::ReplaceReplica(request) => {
                 reports::replace(&self.comparator, request).await?.to_json()

@@ -11,7 +11,7 @@ use futures_util::future::{join, join_all};
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::health::{Evidence, Report, Runbook, problems};
-use meridian_admin::types::{Comparisons, ReplaceReplicaRequest};
+use meridian_admin::types::{Comparisons, ComparisonsStarted, ReplaceReplicaRequest};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_comparison::reports;
@@ -77,9 +77,21 @@ async fn results(node: &Node) -> Comparisons {
 }
 
 async fn compare(node: &Node) -> Comparisons {
-    answered(async || node.call(AdminCall::StartComparisons { table: Some("t".into()) }).await)
-        .await;
+    answered(async || {
+        node.call(AdminCall::StartComparisons { table: Some("t".into()), run: None }).await
+    })
+    .await;
     results(node).await
+}
+
+/// Repeats the request of a run until it lacks no comparison.
+async fn finish_run(node: &Node, run: u64) {
+    eventually("the run lacks nothing", async || {
+        let call = AdminCall::StartComparisons { table: Some("t".into()), run: Some(run) };
+        let started = node.call(call).await;
+        started.is_ok_and(|it| ComparisonsStarted::from_json(&it).unwrap().remaining == Some(0))
+    })
+    .await;
 }
 
 #[track_caller]
@@ -400,7 +412,8 @@ async fn writes_splits_and_leader_changes_cause_no_report() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn comparisons_require_a_finalized_upgrade() {
     let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
-    let started = cluster.node(1).call(AdminCall::StartComparisons { table: None }).await;
+    let started =
+        cluster.node(1).call(AdminCall::StartComparisons { table: None, run: None }).await;
     assert!(matches!(started, Err(AdminError::Refused(_))), "{started:?}");
     cluster.stop().await;
 }
@@ -413,12 +426,27 @@ async fn no_comparison_counts_as_started_while_a_catalog_lags() {
     replica.stall_at("").await;
     let create = async || node.create_table("new", definition(), Vec::new()).await;
     change(create, || node.table("new").is_some()).await;
-    let start = || AdminCall::StartComparisons { table: Some("new".into()) };
+    let start = || AdminCall::StartComparisons { table: Some("new".into()), run: None };
     for asked in [node, &replica.node] {
         let started = asked.call(start()).await;
         assert!(matches!(started, Err(AdminError::Unavailable(_))), "{started:?}");
     }
     replica.resume().await;
     answered(async || node.call(start()).await).await;
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_compares_the_partitions_that_appear_during_it() {
+    let region = Region::start(EngineKind::Lsm).await;
+    let node = region.node(1);
+    put(node, "lost", "v").await;
+    finish_run(node, 7).await;
+    assert_equal(&results(node).await);
+
+    split_all(node, "t").await;
+    plant(node, "lost", None).await;
+    finish_run(node, 7).await;
+    assert_eq!(minorities(&results(node).await), [(partition_of(node, "lost").0, vec![1])]);
     region.stop().await;
 }

@@ -45,6 +45,12 @@ pub enum ComparisonRequest {
     Start {
         tables: Option<Vec<u64>>,
     },
+    /// Like `Start`, but a repetition starts only the comparisons that the run still lacks. Requires
+    /// `Feature::ComparisonRuns`.
+    Run {
+        run: u64,
+        tables: Option<Vec<u64>>,
+    },
     Summary {
         with_keys: bool,
     },
@@ -75,6 +81,8 @@ pub enum ComparisonResponse {
     /// To `Fetch`: the encoded change, unless the item has been deleted.
     Repair(Option<Hex>),
     Summary(Summary),
+    /// To `Run`: the comparisons that began after the receiver first heard of the run, and have completed.
+    Compared(Vec<Subject>),
     /// To `Replace`: why the replica was left as it is. Requires `Feature::ReplacementRefusals`.
     Refused(String),
 }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 requests!(ComparisonsQuery, StartComparisonsRequest, ReplaceReplicaRequest);
-responses!(Comparisons, ReplicaReplaced);
+responses!(Comparisons, ComparisonsStarted, ReplicaReplaced);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -80,6 +80,18 @@ pub struct DifferingItems {
 pub struct StartComparisonsRequest {
     /// All tables if absent.
     pub table: Option<String>,
+    /// A random number that identifies a run. Repeating the call with it starts only the comparisons that the run still
+    /// lacks, such as those of partitions that have split or moved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ComparisonsStarted {
+    /// The number of comparisons that the run still lacks. Absent without `run`, and below feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use meridian_admin::types::{
     Comparisons, ComparisonsQuery, ReplaceReplicaRequest, StartComparisonsRequest,
 };
 use meridian_admin::{Body, calls};
-use meridian_drill::GlobalOptions;
+use meridian_drill::{GlobalOptions, errln};
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,14 +53,34 @@ async fn fetch_results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparis
     Ok(all)
 }
 
-async fn start(cluster: &Cluster, table: Option<&str>) -> anyhow::Result<()> {
-    let call =
-        calls::start_comparisons(&StartComparisonsRequest { table: table.map(str::to_owned) });
-    let responses = cluster.query_each_region(&call).await;
+/// Starts the comparisons that a run still lacks, and returns their number in each region that can tell it.
+async fn start(
+    cluster: &Cluster,
+    request: &StartComparisonsRequest,
+) -> anyhow::Result<Vec<Option<u64>>> {
+    let responses = cluster.query_each_region(&calls::start_comparisons(request)).await;
     let is_started = responses.iter().any(|(_, response)| response.is_ok());
-    let mut errors = responses.into_iter().filter_map(|(_, response)| response.err());
-    // A table need not exist in every region.
-    errors.find(|error| !(is_started && is_not_found(error))).map_or(Ok(()), Err)
+    let mut remaining = Vec::new();
+    for (_, response) in responses {
+        match response {
+            Ok(started) => remaining.push(started.remaining),
+            // A table need not exist in every region.
+            Err(error) if is_started && is_not_found(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(remaining)
+}
+
+/// Whether every comparison has completed since the run began. A split or a move drops a pending request, so an idle
+/// cluster does not prove this.
+async fn confirm(cluster: &Cluster, request: &StartComparisonsRequest) -> anyhow::Result<bool> {
+    match start(cluster, request).await {
+        Ok(remaining) => Ok(remaining.iter().all(|count| *count == Some(0))),
+        Err(error) if is_not_found(&error) => Err(error),
+        // A node may be restarting.
+        Err(_) => Ok(false),
+    }
 }
 
 async fn compare_now(
@@ -68,12 +88,26 @@ async fn compare_now(
     table: Option<&str>,
     globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
-    start(cluster, table).await?;
+    let run = Some(meridian_runtime::random());
+    let request = StartComparisonsRequest { table: table.map(str::to_owned), run };
+    let can_confirm = start(cluster, &request).await?.iter().all(Option::is_some);
+    if !can_confirm {
+        errln!(
+            "warning: below feature level 5, partitions that split or move during this command are not compared; \
+             repeat it if any did"
+        );
+    }
     let began = Instant::now();
+    let mut is_confirmed = !can_confirm;
     let (all, is_complete) = loop {
+        // The results are read after the confirmation, so that they include every confirmed comparison.
         let all = fetch_results(cluster, false).await?;
-        let is_complete =
-            all.regions.iter().all(|it| it.pending == 0 && it.silent_nodes.is_empty());
+        let is_idle = all.regions.iter().all(|it| it.pending == 0 && it.silent_nodes.is_empty());
+        if is_idle && !is_confirmed && confirm(cluster, &request).await? {
+            is_confirmed = true;
+            continue;
+        }
+        let is_complete = is_idle && is_confirmed;
         if is_complete || began.elapsed() >= cluster.timeout() {
             break (all, is_complete);
         }

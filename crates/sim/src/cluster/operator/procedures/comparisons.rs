@@ -30,7 +30,10 @@ pub async fn run(world: Arc<World>) {
     {
         if action == Event::ReplicaDamaged {
             damage_and_repair(&mut operator).await;
-        } else if operator.call(|_| true, AdminCall::StartComparisons { table: None }).await.is_ok()
+        } else if operator
+            .call(|_| true, AdminCall::StartComparisons { table: None, run: None })
+            .await
+            .is_ok()
         {
             world.journal.count(Event::Comparison);
         }
@@ -135,7 +138,9 @@ async fn replace(operator: &mut Session, table: &str, records: &[(Arc<Host>, Vec
         }
     }
     // The caller tries again.
-    let _ = operator.call(at_home, AdminCall::StartComparisons { table: Some(table.into()) }).await;
+    let _ = operator
+        .call(at_home, AdminCall::StartComparisons { table: Some(table.into()), run: None })
+        .await;
     operator.pause(500, 2_000).await;
 }
 
@@ -147,7 +152,8 @@ pub async fn check(world: &World) {
     let hosts = Vec::from_iter(world.plan.all_regions().map(|it| world.hosts_of(it).remove(0)));
     let attempts = eventually(world);
     for host in &hosts {
-        let start = || query_json(world, host, AdminCall::StartComparisons { table: None });
+        let start =
+            || query_json(world, host, AdminCall::StartComparisons { table: None, run: None });
         while attempts.should_retry("comparisons", start().await.map(drop)).await {}
     }
     for host in &hosts {
