@@ -107,6 +107,24 @@ def test_a_drill_counts_the_stranded_writes_of_an_automatic_failback(program, fo
             check(stranded.get("orders", 0) > 0, f"the trial counted the stranded writes {stranded}")
 
 
+@pytest.mark.soak(minutes=3)
+def test_a_drill_accepts_two_automatic_failbacks_in_one_trial(program, folder):
+    # The last step gives the cluster time for the second failback.
+    scenario = folder / "scenario.toml"
+    scenario.write_text(
+        '[[step]]\nfault = "isolate"\nfor = "25s"\n'
+        '[[step]]\nat = "50s"\nfault = "isolate"\nfor = "25s"\n'
+        '[[step]]\nat = "95s"\nfault = "pause-replication"\nfor = "3s"\n'
+    )
+    with small_playground(program, folder) as cluster:
+        cluster.client().create_table("orders", cluster.regions[1:])
+        words = ["run", scenario, "--yes", "--trials", 1, *LIGHT]
+        with Load(cluster.client(), "orders", CLIENT_RATE), Drill(cluster, *words) as drill:
+            report = drill.finish("passed")
+        stranded = {one["table"]: one["stranded"] for one in report["trials"][0]["user_tables"]}
+        check(stranded.get("orders", 0) > 0, f"the trial counted the stranded writes {stranded}")
+
+
 @pytest.mark.soak(minutes=2)
 def test_the_monitor_measures_each_table(program, folder):
     with small_playground(program, folder) as cluster, contextlib.ExitStack() as held:

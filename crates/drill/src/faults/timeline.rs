@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
 use meridian_admin::types::{EvacuateRequest, RegionState};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::admin::{self, StrandedWrite};
 use crate::faults::inject::Injection;
@@ -32,6 +32,8 @@ use meridian_client::dynamo::CALL_TIMEOUT;
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for which an operator action of a scenario is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest time for which the search for automatic failbacks delays a step.
+const FAILBACK_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Routers have followed a planned move this long after its command has returned.
 const MOVE_SETTLE_TIME: Nanos = 2 * SECOND;
@@ -194,6 +196,9 @@ impl<'a> Timeline<'a> {
         let start = Instant::now();
         let perform = async |step: &Step| {
             sleep_until(start + step.at).await;
+            if !matches!(step.action, Action::Operate(Operation::Failback)) {
+                self.collect_automatic_failbacks().await?;
+            }
             match &step.action {
                 Action::Fault { duration, .. } => {
                     self.run_fault(Injection::plan(self.context, step, turn)?, *duration).await
@@ -211,6 +216,37 @@ impl<'a> Timeline<'a> {
             played = try_join_all(steps.iter().map(perform)) => played.map(drop),
             failed = self.context.operator.watch_moves() => failed,
         }
+    }
+
+    /// Whether faults have cut regions off, and all of them have ended.
+    fn is_between_outages(&self) -> bool {
+        let log = self.log();
+        let is_cut = |event: &&Event| {
+            event.kind == EventKind::Fault && (event.is_outage || event.cuts_replication)
+        };
+        let cuts = Vec::from_iter(log.events.iter().filter(is_cut));
+        !cuts.is_empty() && cuts.iter().all(|event| event.ended.is_some())
+    }
+
+    /// Collects the stranded writes of automatic failbacks, which the cluster lists only until the region next leaves
+    /// service. This also renews the claim on the region, so that it covers another automatic failback.
+    async fn collect_automatic_failbacks(&self) -> anyhow::Result<()> {
+        // A step that is meant to coincide with an outage or an operation must not be delayed.
+        if !self.is_between_outages() {
+            return Ok(());
+        }
+        let Ok(_one_at_a_time) = self.operation_lock.try_lock() else { return Ok(()) };
+        let operator = &self.context.operator;
+        // If the search fails, a second failback fails the drill instead of hiding the writes of the first.
+        let search = timeout(FAILBACK_SEARCH_TIMEOUT, operator.automatic_failbacks());
+        let Ok(Ok(regions)) = search.await else { return Ok(()) };
+        for region in regions {
+            let began = self.context.clock.now();
+            if let Some(stranded) = operator.restore_region(&region).await? {
+                self.record_failback(&region, began, stranded);
+            }
+        }
+        Ok(())
     }
 
     fn begin(&self, label: String, event: Event) -> usize {
@@ -268,10 +304,10 @@ impl<'a> Timeline<'a> {
         // An injection command can take longer than the fault's duration, so that duration starts when it returns.
         let end = if injection.has_deadline() { began } else { Instant::now() }
             + duration.unwrap_or_default();
-        let timeout =
+        let effect_timeout =
             duration.map_or(EFFECT_TIMEOUT, |_| end.saturating_duration_since(Instant::now()));
         let unaffected: Vec<String> =
-            injection.unaffected_nodes(timeout).await?.iter().map(u64::to_string).collect();
+            injection.unaffected_nodes(effect_timeout).await?.iter().map(u64::to_string).collect();
         if !unaffected.is_empty() {
             let finding =
                 format!("the {label} did not take effect on node {}", unaffected.join(", "));

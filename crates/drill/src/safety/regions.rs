@@ -224,6 +224,23 @@ impl Operator {
         Ok(routers.iter().any(|(_, view)| view.abandoned.iter().any(|left| left == name)))
     }
 
+    /// The disrupted regions that the cluster has failed back by itself, or is failing back, and whose stranded writes
+    /// the drill still lacks.
+    pub async fn automatic_failbacks(&self) -> anyhow::Result<Vec<String>> {
+        let view = admin::regions(&self.access.cluster()?).await?;
+        let claims = self.journal.changes().claims.regions;
+        let mut names = Vec::new();
+        for region in view.regions {
+            let Some(claim) = claims.get(&region.name) else { continue };
+            let is_automatic =
+                explains(claim, &region, view.auto_fail) && !explains(claim, &region, false);
+            if is_automatic && region.state != RegionState::Lost {
+                names.push(region.name);
+            }
+        }
+        Ok(names)
+    }
+
     /// The regions that a router has left although the drill did not disrupt them.
     pub(super) async fn unexplained_failovers(&self) -> Vec<String> {
         let abandoned = async { admin::abandoned_regions(&self.access.cluster()?).await }.await;
