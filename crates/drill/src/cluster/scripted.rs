@@ -19,6 +19,8 @@ pub(crate) enum Script {
     /// An in-memory store for PutItem, GetItem, DeleteItem and their batches. It leaves the last write of a
     /// batch of more than twenty unprocessed.
     InMemoryStore,
+    /// The same, but no table has replicas.
+    RegionalTables,
     /// Accepts connections and never responds.
     Silent,
 }
@@ -54,7 +56,12 @@ async fn respond(
     let target = request.headers()["x-amz-target"].to_str().unwrap().to_owned();
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap();
-    let (status, response) = operate(&mut store.lock().unwrap(), &target, &body);
+    let (status, mut response) = operate(&mut store.lock().unwrap(), &target, &body);
+    let is_global = body["TableName"] == "orders" && !matches!(script, Script::RegionalTables);
+    if is_global && target.ends_with("DescribeTable") {
+        let replica = |region: &str| json!({ "RegionName": region, "ReplicaStatus": "ACTIVE" });
+        response["Table"]["Replicas"] = json!([replica("home"), replica("away")]);
+    }
     Ok(Response::builder().status(status).body(Full::new(response.to_string().into())).unwrap())
 }
 

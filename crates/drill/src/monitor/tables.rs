@@ -24,7 +24,7 @@ use meridian_client::cluster_file::{Cluster, Region};
 use meridian_client::dynamo::{CALL_TIMEOUT, Client, Operation};
 use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
 use super::failover::Failover;
@@ -39,30 +39,44 @@ const REFRESH_PERIOD: Duration = Duration::from_secs(15);
 /// The interval without admin credentials. It is longer because each reading then adds entries to the audit log.
 const AUDITED_REFRESH_PERIOD: Duration = Duration::from_secs(300);
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest time for which the tables of one region are described.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between updates of a report while some of its tables are down.
 const UPDATE_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between checks for the failback of the lost region.
 const FAILBACK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const STRANDED_ATTEMPTS_MAX: u32 = 3;
 
-/// The tables of a region by name, each with its description if the admin API has returned one.
-type RegionTables = BTreeMap<String, Option<Table>>;
+/// The tables of a region by name, each with the regions of its complete replicas if it has been described.
+type RegionTables = BTreeMap<String, Option<Vec<String>>>;
+
+fn complete_replicas(table: &Table) -> Vec<String> {
+    let complete = table.replicas.iter().filter(|it| it.status == ReplicaState::Active);
+    complete.map(|it| it.region.clone()).collect()
+}
+
+fn count_regions(tables: &BTreeMap<String, RegionTables>, name: &str) -> usize {
+    tables.values().filter(|listed| listed.contains_key(name)).count()
+}
 
 /// Whether the table of this name in `region` has no complete replica elsewhere.
 fn is_only_copy(tables: &BTreeMap<String, RegionTables>, region: &str, name: &str) -> bool {
     match tables.get(region).and_then(|listed| listed.get(name)) {
         None => false,
-        Some(None) => tables.values().filter(|listed| listed.contains_key(name)).count() == 1,
-        Some(Some(table)) => {
-            table.replicas.iter().all(|it| it.region == region || it.status != ReplicaState::Active)
-        }
+        Some(None) => count_regions(tables, name) == 1,
+        Some(Some(replicas)) => replicas.iter().all(|it| it == region),
     }
 }
 
-/// Whether regions have unrelated tables of this name. The replicas of a table share an id.
+/// Whether two regions have tables of this name that share no complete replica.
 fn has_namesake(tables: &BTreeMap<String, RegionTables>, name: &str) -> bool {
-    let described = tables.values().filter_map(|listed| listed.get(name)?.as_ref());
-    BTreeSet::from_iter(described.map(|table| table.id)).len() > 1
+    let mut copies: Vec<BTreeSet<&String>> = Vec::new();
+    for (region, listed) in tables {
+        if let Some(Some(replicas)) = listed.get(name) {
+            copies.push(replicas.iter().chain([region]).collect());
+        }
+    }
+    copies.iter().any(|one| copies.iter().any(|other| one.is_disjoint(other)))
 }
 
 #[derive(Default)]
@@ -98,32 +112,67 @@ impl Inventory {
             return std::future::pending().await;
         }
         loop {
-            let mut has_admin = false;
-            for region in &self.cluster.regions {
-                let listed: Option<RegionTables> =
-                    match application_tables(&self.cluster, &region.name).await {
-                        Ok(tables) => {
-                            has_admin = true;
-                            Some(tables.into_iter().map(|it| (it.name.clone(), Some(it))).collect())
-                        }
-                        Err(_) => self.list_without_admin(region).await,
-                    };
-                if let Some(mut listed) = listed {
-                    listed.retain(|name, _| *name != self.own_table && is_application_table(name));
-                    self.catalog.borrow_mut().tables.insert(region.name.clone(), listed);
-                }
-            }
-            self.catalog.borrow_mut().has_admin |= has_admin;
-            let earlier = self.catalog.borrow().objectives.clone();
-            if has_admin && let Ok(stored) = objectives::refreshed(&self.cluster, earlier).await {
-                self.catalog.borrow_mut().objectives = Some(stored);
-            }
+            self.refresh().await;
             let is_audited = !self.catalog.borrow().has_admin;
             sleep(if is_audited { AUDITED_REFRESH_PERIOD } else { REFRESH_PERIOD }).await;
         }
     }
 
-    /// Keeps the descriptions that the admin API returned earlier.
+    async fn refresh(&self) {
+        let mut has_admin = false;
+        let mut undescribed = Vec::new();
+        for region in &self.cluster.regions {
+            let listed: Option<RegionTables> =
+                match application_tables(&self.cluster, &region.name).await {
+                    Ok(tables) => {
+                        has_admin = true;
+                        let entry = |it: &Table| (it.name.clone(), Some(complete_replicas(it)));
+                        Some(tables.iter().map(entry).collect())
+                    }
+                    Err(_) => {
+                        let listed = self.list_without_admin(region).await;
+                        undescribed.extend(listed.is_some().then_some(region));
+                        listed
+                    }
+                };
+            if let Some(mut listed) = listed {
+                listed.retain(|name, _| *name != self.own_table && is_application_table(name));
+                self.catalog.borrow_mut().tables.insert(region.name.clone(), listed);
+            }
+        }
+        self.catalog.borrow_mut().has_admin |= has_admin;
+        let earlier = self.catalog.borrow().objectives.clone();
+        if has_admin && let Ok(stored) = objectives::refreshed(&self.cluster, earlier).await {
+            self.catalog.borrow_mut().objectives = Some(stored);
+        }
+        for region in undescribed {
+            let _ = timeout(DESCRIBE_TIMEOUT, self.describe_without_admin(region)).await;
+        }
+    }
+
+    /// The names in a region that another region lists too, or that were described earlier. Any other table is an only
+    /// copy.
+    fn names_to_describe(&self, region: &str) -> Vec<String> {
+        let catalog = self.catalog.borrow();
+        let mut names = Vec::new();
+        for (name, replicas) in catalog.tables.get(region).into_iter().flatten() {
+            if replicas.is_some() || count_regions(&catalog.tables, name) > 1 {
+                names.push(name.clone());
+            }
+        }
+        names
+    }
+
+    async fn describe_without_admin(&self, region: &Region) {
+        let Ok(mut clients) = self.clients.of_region(region, LIST_TIMEOUT) else { return };
+        for name in self.names_to_describe(&region.name) {
+            let Some(replicas) = describe_replicas(&mut clients, &name).await else { continue };
+            let mut catalog = self.catalog.borrow_mut();
+            catalog.tables.entry(region.name.clone()).or_default().insert(name, Some(replicas));
+        }
+    }
+
+    /// Keeps the earlier descriptions.
     async fn list_without_admin(&self, region: &Region) -> Option<RegionTables> {
         let names = list_tables(&self.clients, region).await?;
         let catalog = self.catalog.borrow();
@@ -194,6 +243,21 @@ async fn list_tables(clients: &Clients, region: &Region) -> Option<Vec<String>> 
         if let Ok(names) = list_tables_at(&client).await {
             return Some(names);
         }
+    }
+    None
+}
+
+/// The other regions with a complete replica, from the first endpoint that responds. That one is left first.
+async fn describe_replicas(clients: &mut [Client], table: &str) -> Option<Vec<String>> {
+    let request = json!({ "TableName": table });
+    for _ in 0..clients.len() {
+        if let Ok(response) = clients[0].call_checked(Operation::DescribeTable, &request).await {
+            let replicas = response["Table"]["Replicas"].as_array().into_iter().flatten();
+            let complete = replicas.filter(|it| it["ReplicaStatus"] == "ACTIVE");
+            let regions = complete.filter_map(|it| it["RegionName"].as_str());
+            return Some(regions.map(str::to_owned).collect());
+        }
+        clients.rotate_left(1);
     }
     None
 }
@@ -375,12 +439,15 @@ async fn stranded_after_failback(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::scripted::{Script, serve};
+    use crate::monitor::routers::Routers;
     use meridian_admin::types::TableReplica;
+    use meridian_client::aws_credentials::Credentials;
 
     /// The table `t` in the regions `a` and `b`.
-    fn listed(copies: [Option<Table>; 2]) -> BTreeMap<String, RegionTables> {
-        let tables = copies.map(|copy| RegionTables::from([("t".to_owned(), copy)]));
-        ["a", "b"].map(str::to_owned).into_iter().zip(tables).collect()
+    fn listed(table: Option<Table>) -> BTreeMap<String, RegionTables> {
+        let tables = RegionTables::from([("t".to_owned(), table.as_ref().map(complete_replicas))]);
+        BTreeMap::from([("a".to_owned(), tables.clone()), ("b".to_owned(), tables)])
     }
 
     #[test]
@@ -390,17 +457,35 @@ mod tests {
                 TableReplica { region: "a".to_owned(), status: ReplicaState::Active },
                 TableReplica { region: "b".to_owned(), status },
             ];
-            let table = Table { replicas, ..Table::default() };
-            listed([Some(table.clone()), Some(table)])
+            listed(Some(Table { replicas, ..Table::default() }))
         };
-        let unrelated = listed([1, 2].map(|id| Some(Table { id, ..Table::default() })));
         for (tables, expected) in [
             (global(ReplicaState::Active), [false, false]),
             (global(ReplicaState::Creating), [true, false]),
-            (unrelated, [true, true]),
-            (listed([None, None]), [false, false]),
+            (listed(Some(Table::default())), [true, true]),
+            (listed(None), [false, false]),
         ] {
             assert_eq!([is_only_copy(&tables, "a", "t"), has_namesake(&tables, "t")], expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_namesake_is_recognized_without_the_admin_api() {
+        let region = |id: u64, name: &str, url: &str| json!({"name": name, "endpoints": [url], "nodes": [{"id": id, "endpoint": url, "admin": ""}]});
+        for script in [Script::InMemoryStore, Script::RegionalTables] {
+            let home = serve(script).await;
+            let away = serve(script).await;
+            let regions = [region(1, "home", &home), region(2, "away", &away)];
+            let file = json!({"router": home, "regions": regions});
+            let cluster = Cluster::parse_validated(&file.to_string()).unwrap();
+            let clients =
+                Clients::new(&cluster, Routers::first_of(&cluster), Credentials::placeholder());
+            let inventory = Inventory::new(cluster, clients, "meridian-monitor".to_owned());
+            inventory.refresh().await;
+            let tables = inventory.catalog.borrow().tables.clone();
+            let is_unrelated = matches!(script, Script::RegionalTables);
+            assert_eq!(has_namesake(&tables, "orders"), is_unrelated);
+            assert_eq!(is_only_copy(&tables, "home", "orders"), is_unrelated);
         }
     }
 }
