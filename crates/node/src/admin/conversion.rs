@@ -155,6 +155,11 @@ pub(super) async fn revert(
         if global.table_by_id(table.id).is_some() {
             return Err(refusal(&table, "is not strong; remove its replicas with UpdateTable"));
         }
+        if node.replication.quorum_loss(&table).await.is_some() {
+            let reason = "cannot be reverted, because a partition has permanently lost its majority: copy the items if \
+                          a region can still read them, and delete the table with DeleteTable";
+            return Err(refusal(&table, reason));
+        }
         let strong = global.strong_table(table.id).and_then(|it| it.strong.as_ref());
         match strong.map(|it| &it.phase) {
             Some(Phase::Shared) if request.check_only => {

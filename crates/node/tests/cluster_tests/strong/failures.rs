@@ -12,7 +12,8 @@ use crate::cluster_tests::harness::testing::{
 };
 use crate::cluster_tests::recovery::damage::copy;
 use crate::cluster_tests::regions::region_members::empty_node;
-use meridian_admin::backend::AdminCall;
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
+use meridian_admin::types::RevertRequest;
 use meridian_api::backend::{Backend, BackendError, Consistency};
 use meridian_base::NodeId;
 use meridian_membership::recovery::rollback::CheckError;
@@ -183,6 +184,17 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     }
     fail(&survivor, 2).await;
     admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
+    eventually("a voter refuses a reversal", async || {
+        for node in &cluster.nodes {
+            if node.replication.quorum_loss(&node.table("t").unwrap()).await.is_some() {
+                let request = RevertRequest { tables: vec!["t".to_owned()], check_only: false };
+                let reverted = node.call(AdminCall::RevertTables(request)).await;
+                return matches!(reverted, Err(AdminError::Refused(it)) if it.contains("DeleteTable"));
+            }
+        }
+        false
+    })
+    .await;
     eventually("the table is deleted", async || {
         for node in &cluster.nodes {
             abandon(node).await;
