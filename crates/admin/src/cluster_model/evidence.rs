@@ -20,9 +20,17 @@ pub struct Evidence {
     /// The objectives, by table name.
     pub objectives: BTreeMap<String, TableObjective>,
     pub measurements: Vec<Measurement>,
+    /// What the outage records say about the measurements, by their `run` and `at_ms`.
+    pub measured_outages: BTreeMap<(String, u64), MeasuredOutage>,
     /// The checks that could not be made. These and the `concerns` apply to the loss of every region.
     pub problems: Vec<String>,
     pub concerns: Vec<String>,
+}
+
+/// The outage in which a measurement was made.
+#[derive(Debug, Clone, Copy)]
+pub struct MeasuredOutage {
+    pub began_ms: u64,
 }
 
 /// All tables of one name: a global table, and the copies in the regions, which can be unrelated tables.
@@ -37,6 +45,10 @@ pub(crate) struct Table<'e> {
 }
 
 impl Evidence {
+    pub(crate) fn outage_of(&self, measured: &Measurement) -> Option<MeasuredOutage> {
+        self.measured_outages.get(&(measured.run.clone(), measured.at_ms)).copied()
+    }
+
     /// The tables that routers know only in regions that have provided no view, each with those regions.
     pub(crate) fn unreachable_tables(&self) -> BTreeMap<&str, BTreeSet<&str>> {
         let mut tables: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();

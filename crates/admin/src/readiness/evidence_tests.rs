@@ -1,6 +1,6 @@
 //! A loss is green only with evidence: of the failover target's lag, of access, and of the RTO.
 
-use super::objectives::measurements_of;
+use super::objectives::add_records;
 use super::predict;
 use crate::cluster_model::fixtures::{Case, names};
 use crate::cluster_model::generated::{self, Gap};
@@ -147,7 +147,7 @@ fn a_recorded_outage_replaces_an_earlier_drill() {
             ..OutageRecord::default()
         };
         let outages = OutageRecords { records: vec![record], ..OutageRecords::default() };
-        case.evidence.measurements.extend(measurements_of(outages));
+        add_records(&mut case.evidence, outages);
         case
     };
     let after_loss = |rto_ms| after_outage(OutageKind::RegionLoss, true, rto_ms);
@@ -158,6 +158,50 @@ fn a_recorded_outage_replaces_an_earlier_drill() {
     let slow = Figure::measured(60_000);
     assert!(after_outage(OutageKind::Evacuation, true, slow.clone()).loss("a").is_strictly_ready());
     assert!(after_outage(OutageKind::RegionLoss, false, slow).loss("a").is_strictly_ready());
+}
+
+/// An outage of `a` that lasted for a minute, in which the routers measured `rto_ms`.
+fn outage(began_ms: u64, rto_ms: u64) -> OutageRecord {
+    let row = TableOutage {
+        table: "t".to_owned(),
+        had_copy: true,
+        rto_ms: Figure::measured(rto_ms),
+        failed_requests: Figure::measured(1),
+        stranded: Figure::measured(0),
+        rpo_ms: Figure::measured(0),
+        failback_interruption_ms: Figure::measured(0),
+    };
+    OutageRecord {
+        id: "a-0-0".to_owned(),
+        kind: OutageKind::Failover,
+        region: "a".to_owned(),
+        began_ms,
+        returned_ms: Some(began_ms + 60_000),
+        tables: vec![row],
+        ..OutageRecord::default()
+    }
+}
+
+fn add_outages(case: &mut Case, records: Vec<OutageRecord>) {
+    let outages = OutageRecords { records, recorded_since_ms: Some(0), dropped_until_ms: None };
+    add_records(&mut case.evidence, outages);
+}
+
+#[test]
+fn the_worse_of_a_monitor_and_the_record_of_the_same_outage_counts() {
+    let is_ready = |recorded_ms: u64, probed_ms: u64, run_ended_ms: u64| {
+        let mut case = Case::global("ab");
+        set_objective(&mut case, Some(5_000), None);
+        case.add_run("a", probed_ms);
+        case.evidence.measurements[0].at_ms = run_ended_ms;
+        add_outages(&mut case, vec![outage(100_000, recorded_ms)]);
+        case.loss("a").is_ready
+    };
+    assert!(is_ready(700, 700, 101_000));
+    assert!(!is_ready(8_000, 700, 101_000));
+    assert!(!is_ready(700, 8_000, 108_000));
+    // A later drill replaces the outage.
+    assert!(is_ready(8_000, 700, 900_000));
 }
 
 #[test]
@@ -189,7 +233,7 @@ fn a_loss_in_which_the_table_had_no_other_copy_neither_meets_nor_misses_an_objec
             };
             let outages = OutageRecords { records: vec![record], ..OutageRecords::default() };
             let mut case = after_passed_drill();
-            case.evidence.measurements.extend(measurements_of(outages));
+            add_records(&mut case.evidence, outages);
             expect_concern(&case, "no run has measured the RTO");
         }
         let mut drilled = after_passed_drill();

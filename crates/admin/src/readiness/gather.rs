@@ -8,7 +8,7 @@
 //!
 //! Tested below, and by `tests/operations/regions/test_readiness.py`.
 
-use super::objectives::measurements_of;
+use super::objectives::add_records;
 use super::predict::predict;
 use crate::client::{AdminClient, CallError};
 use crate::cluster_model::evidence::Evidence;
@@ -107,7 +107,7 @@ where
 
 fn add_outages(evidence: &mut Evidence, outages: Result<OutageRecords, CallError>) {
     match outages {
-        Ok(outages) => evidence.measurements.extend(measurements_of(outages)),
+        Ok(outages) => add_records(evidence, outages),
         Err(error) if evidence.objectives.values().any(|it| it.rto_ms_max.is_some()) => {
             evidence.problems.push(format!(
                 "the RTO objectives were not checked, because the outage records cannot be read: {error}"

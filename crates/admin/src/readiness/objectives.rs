@@ -5,18 +5,22 @@
 //! - The RPO is that of the regions which would take the table's writes. A more current third region does not help,
 //!   because the new writes overwrite what it has.
 //! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
+//! - Among the observers of one outage, the one with the longest RTO counts.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
 //! Tested by `readiness/evidence_tests.rs`.
 
-use crate::cluster_model::evidence::Table;
+use crate::cluster_model::evidence::{Evidence, MeasuredOutage, Table};
 use crate::cluster_model::loss::Loss;
 use crate::types::{
-    Figure, Measurement, OutageKind, OutageRecords, Outlook, ReplicaState, TableOutcome,
-    TableOutlook,
+    Figure, Measurement, OutageKind, OutageRecord, OutageRecords, Outlook, ReplicaState,
+    TableOutcome, TableOutlook,
 };
 use meridian_client::readable::milliseconds;
 use meridian_control::global::failover;
+
+/// How long after a region's return a monitor may see its clients recover.
+const RECOVERY_DELAY_MS_MAX: u64 = 5_000;
 
 /// The writes that only the lost region has.
 #[derive(Default)]
@@ -113,17 +117,45 @@ fn rto_of(measured: &Measurement) -> Option<Figure> {
     failover_ms.map(Figure::measured).or_else(|| measured.rto_bound_ms.clone())
 }
 
+/// Orders measurements from the oldest outage to the newest, and those of one outage from the best to the worst.
+pub(super) fn precedence(evidence: &Evidence, measured: &Measurement) -> impl Ord + use<> {
+    let began_ms = evidence.outage_of(measured).map_or(measured.at_ms, |outage| outage.began_ms);
+    let rto_ms = rto_of(measured).map_or(0, |rto| rto.lower_bound());
+    (began_ms, measured.outcome == TableOutcome::NotRecovered, rto_ms)
+}
+
+/// Adds the results of the recorded outages, and finds the outage of each measurement.
+pub(super) fn add_records(evidence: &mut Evidence, outages: OutageRecords) {
+    evidence.measurements.extend(measurements_of(&outages));
+    for measured in &evidence.measurements {
+        let key = (measured.run.clone(), measured.at_ms);
+        evidence.measured_outages.entry(key).or_insert_with(|| {
+            let record = outages.records.iter().rfind(|record| is_measured_in(measured, record));
+            MeasuredOutage { began_ms: record.map_or(measured.at_ms, |record| record.began_ms) }
+        });
+    }
+}
+
+fn is_measured_in(measured: &Measurement, record: &OutageRecord) -> bool {
+    let until_ms = record.returned_ms.unwrap_or(u64::MAX).saturating_add(RECOVERY_DELAY_MS_MAX);
+    let is_same_event = match &record.drill {
+        Some(id) => *id == measured.run,
+        None => (record.began_ms..=until_ms).contains(&measured.at_ms),
+    };
+    is_same_event && record.region == measured.region
+}
+
 /// The results of the tables that lost a copy in the real outages which the cluster has recorded.
-pub(super) fn measurements_of(outages: OutageRecords) -> Vec<Measurement> {
+fn measurements_of(outages: &OutageRecords) -> Vec<Measurement> {
     let mut measurements = Vec::new();
-    for record in outages.records {
+    for record in &outages.records {
         if record.drill.is_some() || record.kind == OutageKind::Evacuation {
             continue;
         }
-        for row in record.tables.into_iter().filter(|row| row.had_copy) {
+        for row in record.tables.iter().filter(|row| row.had_copy) {
             let mut measurement = Measurement {
                 region: record.region.clone(),
-                table: row.table,
+                table: row.table.clone(),
                 outcome: TableOutcome::Recovered,
                 run: record.id.clone(),
                 at_ms: record.began_ms,
@@ -132,10 +164,10 @@ pub(super) fn measurements_of(outages: OutageRecords) -> Vec<Measurement> {
             match row.rto_ms {
                 Figure::Unknown { .. } => continue,
                 Figure::Measured { value } => measurement.rto_ms = Some(value),
-                Figure::AtMost { .. } => measurement.rto_bound_ms = Some(row.rto_ms),
+                Figure::AtMost { .. } => measurement.rto_bound_ms = Some(row.rto_ms.clone()),
                 Figure::AtLeast { .. } | Figure::Unbounded { .. } => {
                     measurement.outcome = TableOutcome::Unavailable;
-                    measurement.rto_bound_ms = Some(row.rto_ms);
+                    measurement.rto_bound_ms = Some(row.rto_ms.clone());
                 }
             }
             // Only the loss of a table's only copy leaves its RPO without a bound.

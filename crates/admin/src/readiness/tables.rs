@@ -23,7 +23,7 @@ pub(super) fn outlooks(loss: &Loss<'_>) -> Vec<TableOutlook> {
     }
     let mut measurements = Vec::from_iter(&cluster.evidence.measurements);
     measurements.retain(|it| it.region == loss.region);
-    measurements.sort_by_key(|it| it.at_ms);
+    measurements.sort_by_cached_key(|it| objectives::precedence(cluster.evidence, it));
     let mut newest: BTreeMap<&str, &Measurement> = BTreeMap::new();
     for measurement in measurements {
         newest.insert(measurement.table.as_str(), measurement);
