@@ -31,6 +31,8 @@ pub struct Evidence {
 #[derive(Debug, Clone, Copy)]
 pub struct MeasuredOutage {
     pub began_ms: u64,
+    /// Whether the records show that the region was not marked Lost in it.
+    pub is_unmarked: bool,
 }
 
 /// All tables of one name: a global table, and the copies in the regions, which can be unrelated tables.

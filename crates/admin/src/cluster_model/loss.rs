@@ -28,6 +28,8 @@ pub(crate) struct Prediction<'e> {
     pub command: Option<String>,
     /// The table is served again only once the router has left the region.
     pub waits_for_router: bool,
+    /// The table is served again only once the region has been marked Lost.
+    pub waits_for_marking: bool,
 }
 
 fn unavailable<'e>(reason: String) -> Prediction<'e> {
@@ -42,6 +44,7 @@ fn needs_operator<'e>(served_in: &'e str, reason: String, commands: &[String]) -
         reason: Some(reason),
         command: Some(Vec::from_iter(commands).join(" && ")),
         waits_for_router: false,
+        waits_for_marking: false,
     }
 }
 
@@ -100,6 +103,7 @@ impl<'e> Loss<'e> {
             outlook: if is_unaffected { Outlook::Unaffected } else { Outlook::FailsOver },
             served_in: Some(path.region),
             waits_for_router: path.current.is_some() && router.region == self.region,
+            waits_for_marking: obstacle.is_some(),
             ..Prediction::default()
         }
     }

@@ -205,6 +205,24 @@ fn the_worse_of_a_monitor_and_the_record_of_the_same_outage_counts() {
 }
 
 #[test]
+fn an_outage_that_ended_before_the_marking_proves_no_failover_of_a_write_region() {
+    let after = |write_region: Option<&str>, records: Vec<OutageRecord>| {
+        let mut case = Case::global("abc").automatic();
+        case.table().write_region = write_region.map(str::to_owned);
+        set_objective(&mut case, Some(5_000), None);
+        add_outages(&mut case, records);
+        case
+    };
+    let loss = |rto_ms| OutageRecord { lost_ms: Some(3_000), ..outage(0, rto_ms) };
+    let stall = |rto_ms| outage(100_000, rto_ms);
+    assert!(after(None, vec![stall(1_700)]).loss("a").is_strictly_ready());
+    expect_concern(&after(Some("a"), vec![stall(1_700)]), "no run has measured the RTO");
+    assert!(after(Some("a"), vec![loss(4_000), stall(1_700)]).loss("a").is_strictly_ready());
+    assert!(!after(Some("a"), vec![loss(7_000), stall(1_700)]).loss("a").is_ready);
+    assert!(!after(Some("a"), vec![loss(4_000), stall(6_000)]).loss("a").is_ready);
+}
+
+#[test]
 fn a_loss_in_which_the_table_had_no_other_copy_neither_meets_nor_misses_an_objective() {
     let after_passed_drill = || {
         let mut case = Case::global("ab");

@@ -5,6 +5,7 @@
 //! - The RPO is that of the regions which would take the table's writes. A more current third region does not help,
 //!   because the new writes overwrite what it has.
 //! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
+//! - If a table fails over only once its region is marked Lost, an outage that ended before that can only be a miss.
 //! - Among the observers of one outage, the one with the longest RTO counts.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
@@ -124,6 +125,16 @@ pub(super) fn precedence(evidence: &Evidence, measured: &Measurement) -> impl Or
     (began_ms, measured.outcome == TableOutcome::NotRecovered, rto_ms)
 }
 
+/// Whether a measurement says anything about a failover that waits until the region is marked Lost. If the region
+/// returned before that, the failover would have taken longer than what was measured.
+pub(super) fn covers_marking(evidence: &Evidence, measured: &Measurement) -> bool {
+    let limit_ms = evidence.objectives.get(&measured.table).and_then(|it| it.rto_ms_max);
+    let is_within = rto_of(measured).zip(limit_ms).and_then(|(rto, ms)| rto.meets(ms));
+    is_within == Some(false)
+        || measured.outcome == TableOutcome::NotRecovered
+        || evidence.outage_of(measured).is_none_or(|outage| !outage.is_unmarked)
+}
+
 /// Adds the results of the recorded outages, and finds the outage of each measurement.
 pub(super) fn add_records(evidence: &mut Evidence, outages: OutageRecords) {
     evidence.measurements.extend(measurements_of(&outages));
@@ -131,7 +142,11 @@ pub(super) fn add_records(evidence: &mut Evidence, outages: OutageRecords) {
         let key = (measured.run.clone(), measured.at_ms);
         evidence.measured_outages.entry(key).or_insert_with(|| {
             let record = outages.records.iter().rfind(|record| is_measured_in(measured, record));
-            MeasuredOutage { began_ms: record.map_or(measured.at_ms, |record| record.began_ms) }
+            let is_covered = outages.recorded_since_ms.is_some_and(|ms| ms <= measured.at_ms);
+            MeasuredOutage {
+                began_ms: record.map_or(measured.at_ms, |record| record.began_ms),
+                is_unmarked: record.map_or(is_covered, |record| record.lost_ms.is_none()),
+            }
         });
     }
 }

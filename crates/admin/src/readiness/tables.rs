@@ -24,27 +24,30 @@ pub(super) fn outlooks(loss: &Loss<'_>) -> Vec<TableOutlook> {
     let mut measurements = Vec::from_iter(&cluster.evidence.measurements);
     measurements.retain(|it| it.region == loss.region);
     measurements.sort_by_cached_key(|it| objectives::precedence(cluster.evidence, it));
-    let mut newest: BTreeMap<&str, &Measurement> = BTreeMap::new();
+    let mut by_table: BTreeMap<&str, Vec<&Measurement>> = BTreeMap::new();
     for measurement in measurements {
-        newest.insert(measurement.table.as_str(), measurement);
+        by_table.entry(measurement.table.as_str()).or_default().push(measurement);
     }
     let mut rows = Vec::new();
     for table in cluster.application_tables() {
-        rows.push(outlook(loss, &routers, table, newest.get(table.name).copied()));
+        let measurements = by_table.remove(table.name).unwrap_or_default();
+        rows.push(outlook(loss, &routers, table, &measurements));
     }
     rows
 }
 
+/// The last of `measurements` has precedence.
 fn outlook<'e>(
     loss: &Loss<'e>,
     routers: &[(Option<&String>, &RouterStatus)],
     table: &Table<'e>,
-    measured: Option<&Measurement>,
+    measurements: &[&Measurement],
 ) -> TableOutlook {
     let rank = |outlook: &Outlook| Outlook::PREDICTED.iter().position(|it| it == outlook);
     let mut worst = Prediction::default();
     let mut failing_routers = Vec::new();
     let mut wait_ms = None::<u64>;
+    let mut waits_for_marking = false;
     let mut targets = Vec::new();
     let mut concerns = BTreeSet::new();
     for &(url, router) in routers {
@@ -53,6 +56,7 @@ fn outlook<'e>(
         let lost = router.regions.iter().find(|region| region.name == loss.region);
         let leave_after_ms = lost.and_then(|it| it.leave_after_ms).or(router.leave_after_ms);
         wait_ms = wait_ms.max(leave_after_ms.filter(|_| prediction.waits_for_router));
+        waits_for_marking |= prediction.waits_for_marking;
         targets.extend(prediction.served_in);
         if prediction.served_in.is_some() {
             concerns.extend(access::concern(loss, router, table).map(|it| it.description));
@@ -87,6 +91,10 @@ fn outlook<'e>(
         concerns: Vec::from_iter(concerns),
         ..TableOutlook::default()
     };
+    let evidence = loss.after.cluster.evidence;
+    let mut newest_first = measurements.iter().rev().copied();
+    let measured =
+        newest_first.find(|it| !waits_for_marking || objectives::covers_marking(evidence, it));
     judge_objective(loss, table, wait_ms, measured, &mut row);
     row
 }
