@@ -33,7 +33,9 @@ pub async fn compare(
         let compared = read_all(&partitions, |partition| async move {
             replicas::compare(cluster, partition).await.inspect(|_| work.complete_one())
         });
-        comparison.differences.extend(compared.await?.into_iter().flatten());
+        for part in compared.await? {
+            comparison.add(part);
+        }
         comparison.partitions += partitions.len();
         comparison.entries += actual.len();
         let subject = format!("index {index} in {}", region.name);

@@ -10,6 +10,7 @@
 //! # Invariants
 //!
 //! - A replica that does not respond is reported as a difference, and does not end the comparison.
+//! - A pass that could not compare every replica dismisses no difference, and never finds a table equal.
 //! - Two regions are compared only if the table's description lists replicas.
 //!
 //! Tested below, in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
@@ -20,7 +21,7 @@ mod partitions;
 mod replicas;
 mod work;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -83,6 +84,18 @@ pub struct Comparison {
     pub differences: Vec<String>,
     /// Descriptions of only one side of each difference, which writes to the other side do not change.
     suspected_stalls: Vec<String>,
+    /// For each partition whose replicas could not be compared, the reason.
+    uncompared: BTreeMap<String, String>,
+}
+
+impl Comparison {
+    fn add(&mut self, part: Comparison) {
+        self.partitions += part.partitions;
+        self.entries += part.entries;
+        self.differences.extend(part.differences);
+        self.suspected_stalls.extend(part.suspected_stalls);
+        self.uncompared.extend(part.uncompared);
+    }
 }
 
 /// Compares the tables and prints the results. The exit status is 0 only if there are no differences.
@@ -173,13 +186,31 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     let began = Instant::now();
     let mut before: Option<Comparison> = None;
     let mut passes = 0;
+    let mut first_pass_began = began;
+    let mut incomplete: Option<Comparison> = None;
     let mut errors: BTreeSet<String> = BTreeSet::new();
     loop {
+        if passes == 0 {
+            first_pass_began = Instant::now();
+        }
         let compared = compare().await;
         let is_late = began.elapsed() >= CONVERGENCE_TIMEOUT;
         match compared {
+            Ok(mut comparison) if !comparison.uncompared.is_empty() => {
+                if let Some(earlier) = &incomplete {
+                    comparison.differences =
+                        persistent_differences(&earlier.differences, comparison.differences);
+                    let is_repeated =
+                        earlier.uncompared.keys().any(|it| comparison.uncompared.contains_key(it));
+                    if is_late && is_repeated || began.elapsed() >= CHANGING_ERROR_TIMEOUT {
+                        return Ok(with_uncompared_partitions(comparison));
+                    }
+                }
+                incomplete = Some(comparison);
+            }
             Ok(mut comparison) => {
                 passes += 1;
+                let is_late = first_pass_began.elapsed() >= CONVERGENCE_TIMEOUT;
                 if let Some(before) = &before {
                     comparison.differences =
                         persistent_differences(&before.differences, comparison.differences);
@@ -212,6 +243,14 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     }
 }
 
+/// Lists the partitions that could not be compared before the other differences.
+fn with_uncompared_partitions(mut comparison: Comparison) -> Comparison {
+    let reasons = comparison.uncompared.iter().map(|(name, reason)| format!("{name}: {reason}"));
+    let mut differences = Vec::from_iter(reasons);
+    differences.append(&mut comparison.differences);
+    Comparison { differences, ..comparison }
+}
+
 /// Returns the differences that are unchanged since the previous pass. A description includes the version or
 /// content of the side that is behind, so it changes when a write arrives there.
 fn persistent_differences(before: &[String], now: Vec<String>) -> Vec<String> {
@@ -233,10 +272,7 @@ async fn compare_once(
     let mut dumps: Vec<RegionDump> = Vec::new();
     for (region, (part, dump)) in regions.iter().zip(parts) {
         comparison.regions.push(region.name.clone());
-        comparison.partitions += part.partitions;
-        comparison.entries += part.entries;
-        comparison.differences.extend(part.differences);
-        comparison.suspected_stalls.extend(part.suspected_stalls);
+        comparison.add(part);
         dumps.extend(dump);
     }
     comparison.items = dumps.first().map_or(0, |dump| dump.items.len());
@@ -270,8 +306,8 @@ async fn compare_region(
             .await
             .inspect(|_| work.complete_one())
     });
-    for (differences, items) in compared.await? {
-        comparison.differences.extend(differences);
+    for (part, items) in compared.await? {
+        comparison.add(part);
         dump.items.extend(items.items);
     }
     Ok((comparison, Some(dump)))
@@ -388,6 +424,34 @@ mod tests {
                 }
             };
             assert_eq!(compare_until_stable(compare).await.unwrap().differences.len(), expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pass_that_misses_a_replica_neither_finds_a_table_equal_nor_dismisses_a_difference() {
+        // The passes that miss the replica, and the last pass in which it differs.
+        let cases = [
+            (1..=u32::MAX, 0, Some("partition 1: error")),
+            (1..=1, u32::MAX, Some("the replicas differ")),
+            (2..=3, u32::MAX, Some("the replicas differ")),
+            // A replica that returns late has the whole timeout to catch up.
+            (1..=18, 30, None),
+        ];
+        for (missing_passes, last_differing, expected) in cases {
+            let mut pass = 0_u32;
+            let compare = || {
+                pass += 1;
+                let mut comparison = Comparison::default();
+                if missing_passes.contains(&pass) {
+                    comparison.uncompared.insert("partition 1".to_owned(), format!("error {pass}"));
+                } else if pass <= last_differing {
+                    comparison.differences.push("the replicas differ".to_owned());
+                }
+                std::future::ready(anyhow::Ok(comparison))
+            };
+            let found = compare_until_stable(compare).await.unwrap().differences;
+            assert_eq!(found.len(), usize::from(expected.is_some()), "{missing_passes:?}");
+            assert!(found.concat().starts_with(expected.unwrap_or_default()), "{found:?}");
         }
     }
 

@@ -11,6 +11,7 @@ use meridian_admin::calls;
 use meridian_admin::types::{self, DigestQuery, IndexDifference, PageQuery, VersionedItem};
 use meridian_client::cluster_file::Cluster;
 
+use super::Comparison;
 use super::dump::{content_hash, pages_of};
 use crate::cluster::admin::{Admin, PartitionView};
 
@@ -33,28 +34,32 @@ struct Digest {
 pub(super) async fn compare(
     cluster: &Cluster,
     partition: &PartitionView,
-) -> anyhow::Result<Vec<String>> {
+) -> anyhow::Result<Comparison> {
     let mut difference = None;
     let mut obstacle = None;
     for attempt in 1..=ATTEMPTS {
         let digests = digests(cluster, partition).await?;
         obstacle = None;
         match compare_digests(&digests) {
-            DigestComparison::Equal => return Ok(Vec::new()),
+            DigestComparison::Equal => return Ok(Comparison::default()),
             DigestComparison::Different(description) => difference = Some(description),
             DigestComparison::NotComparable(description) => obstacle = Some(description),
             DigestComparison::Applying => {}
         }
         tokio::time::sleep(BACKOFF_STEP * attempt).await;
     }
+    let name = format!("{} partition {}", partition.region, partition.partition);
+    let mut comparison = Comparison::default();
     let mut found = Vec::from_iter(difference);
     match obstacle {
-        Some(description) => found.push(description),
+        Some(description) => {
+            comparison.uncompared.insert(name.clone(), description);
+        }
         // Under load, only some passes find an equal applied index, but all of them find the same keys.
         None => found.extend(compare_by_key(cluster, partition).await?),
     }
-    let name = format!("{} partition {}", partition.region, partition.partition);
-    Ok(found.into_iter().map(|description| format!("{name}: {description}")).collect())
+    comparison.differences.extend(found.iter().map(|description| format!("{name}: {description}")));
+    Ok(comparison)
 }
 
 type Digests = BTreeMap<u64, Result<Digest, String>>;
