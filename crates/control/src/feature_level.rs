@@ -190,6 +190,8 @@ pub enum Feature {
     EarlierIncarnations,
     /// The history of outages in the global state, its command, and the reports of routers.
     OutageRecords,
+    /// Keeping the measurement of a drill beside that of a later outage.
+    DrillEvidence,
     /// The archive's receipt log, the time up to which a restored table or an export has the writes of all regions, and
     /// backups that wait for a write region.
     Completeness,
@@ -276,6 +278,7 @@ impl Feature {
             Feature::RestoreProvenance => FeatureLevel(5),
             Feature::StrongSplits => FeatureLevel(5),
             Feature::OutageRecords => FeatureLevel(5),
+            Feature::DrillEvidence => FeatureLevel(5),
             Feature::Completeness => FeatureLevel(5),
             Feature::ArchiveDescriptions => FeatureLevel(5),
             Feature::SwapPredecessors => FeatureLevel(5),
@@ -355,6 +358,7 @@ impl Feature {
             Feature::WitnessRole => "the role of a witness",
             Feature::StrongTransactions => "a transaction on a strong table",
             Feature::OutageRecords => "recording outages",
+            Feature::DrillEvidence => "keeping the evidence of drills",
             Feature::SwapPredecessors => "recording the predecessor of a swapped table",
             Feature::ArchiveDescriptions => "describing a region in its archive",
             Feature::Protection => "protecting a table",

@@ -456,7 +456,7 @@ routes! {
     /// Records a drill or an outage. Requires feature level 4.
     record_run(): POST "/admin/runs/record", Run => Empty,
         OPERATE, |request| DrillCall::Record(request.body()?);
-    /// The newest measurement of each table for the loss of each region.
+    /// The newest measurement of each table for the loss of each region, and that of its newest drill.
     measurements(): GET "/admin/runs/measurements" => Measurements,
         READ, |_| DrillCall::Measurements;
     /// The drill that holds the cluster's lease.

@@ -223,6 +223,27 @@ fn an_outage_that_ended_before_the_marking_proves_no_failover_of_a_write_region(
 }
 
 #[test]
+fn a_stall_does_not_clear_the_miss_of_a_drill() {
+    let is_ready = |drilled_ms: &[u64], records: Vec<OutageRecord>| {
+        let mut case = Case::global("ab");
+        set_objective(&mut case, Some(5_000), None);
+        for (index, rto_ms) in drilled_ms.iter().enumerate() {
+            case.add_run("a", *rto_ms);
+            case.evidence.measurements[index].run = format!("drill-{index:016x}");
+        }
+        // A monitor observed this stall.
+        case.add_run("a", 700);
+        add_outages(&mut case, records);
+        case.loss("a").is_ready
+    };
+    assert!(!is_ready(&[8_000], Vec::new()));
+    assert!(!is_ready(&[8_000], vec![outage(100_000, 9_000), outage(200_000, 700)]));
+    assert!(is_ready(&[8_000, 700], Vec::new()));
+    let loss = OutageRecord { lost_ms: Some(103_000), ..outage(100_000, 700) };
+    assert!(is_ready(&[8_000], vec![loss]));
+}
+
+#[test]
 fn a_loss_in_which_the_table_had_no_other_copy_neither_meets_nor_misses_an_objective() {
     let after_passed_drill = || {
         let mut case = Case::global("ab");

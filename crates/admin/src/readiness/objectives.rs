@@ -6,6 +6,7 @@
 //!   because the new writes overwrite what it has.
 //! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
 //! - If a table fails over only once its region is marked Lost, an outage that ended before that can only be a miss.
+//! - Only a drill, or an outage in which the region was marked Lost, clears the miss of a drill.
 //! - Among the observers of one outage, the one with the longest RTO counts.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
@@ -18,6 +19,7 @@ use crate::types::{
     TableOutcome, TableOutlook,
 };
 use meridian_client::readable::milliseconds;
+use meridian_control::drills::lease::is_drill_id;
 use meridian_control::global::failover;
 
 /// How long after a region's return a monitor may see its clients recover.
@@ -125,14 +127,38 @@ pub(super) fn precedence(evidence: &Evidence, measured: &Measurement) -> impl Or
     (began_ms, measured.outcome == TableOutcome::NotRecovered, rto_ms)
 }
 
-/// Whether a measurement says anything about a failover that waits until the region is marked Lost. If the region
-/// returned before that, the failover would have taken longer than what was measured.
-pub(super) fn covers_marking(evidence: &Evidence, measured: &Measurement) -> bool {
+/// The measurement by which a table is judged. `measurements` are in the order of [`precedence`].
+///
+/// If the region returned before it was marked Lost, the table may have recovered only for that reason, and a failover
+/// that waits for the marking would have taken longer than what was measured.
+pub(super) fn deciding_measurement<'m>(
+    evidence: &Evidence,
+    measurements: &[&'m Measurement],
+    waits_for_marking: bool,
+) -> Option<&'m Measurement> {
+    let is_unmarked = |it: &Measurement| evidence.outage_of(it).is_some_and(|it| it.is_unmarked);
+    let mut newest: Option<&'m Measurement> = None;
+    for measured in measurements.iter().rev().copied() {
+        let is_drill = is_drill_id(&measured.run);
+        let is_missed = is_miss(evidence, measured);
+        if waits_for_marking && is_unmarked(measured) && !is_missed {
+            continue;
+        }
+        if is_drill && is_missed {
+            return newest.filter(|it| is_miss(evidence, it)).or(Some(measured));
+        }
+        newest = newest.or(Some(measured));
+        if is_drill || !is_unmarked(measured) {
+            break;
+        }
+    }
+    newest
+}
+
+fn is_miss(evidence: &Evidence, measured: &Measurement) -> bool {
     let limit_ms = evidence.objectives.get(&measured.table).and_then(|it| it.rto_ms_max);
     let is_within = rto_of(measured).zip(limit_ms).and_then(|(rto, ms)| rto.meets(ms));
-    is_within == Some(false)
-        || measured.outcome == TableOutcome::NotRecovered
-        || evidence.outage_of(measured).is_none_or(|outage| !outage.is_unmarked)
+    is_within == Some(false) || measured.outcome == TableOutcome::NotRecovered
 }
 
 /// Adds the results of the recorded outages, and finds the outage of each measurement.

@@ -92,9 +92,7 @@ fn outlook<'e>(
         ..TableOutlook::default()
     };
     let evidence = loss.after.cluster.evidence;
-    let mut newest_first = measurements.iter().rev().copied();
-    let measured =
-        newest_first.find(|it| !waits_for_marking || objectives::covers_marking(evidence, it));
+    let measured = objectives::deciding_measurement(evidence, measurements, waits_for_marking);
     judge_objective(loss, table, wait_ms, measured, &mut row);
     row
 }

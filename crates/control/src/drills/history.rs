@@ -2,12 +2,15 @@
 //!
 //! # Invariants
 //!
-//! - It has at most [`RUNS_MAX`] runs, [`ROWS_MAX`] results of tables, and [`MEASURED_MAX`] measurements of each region.
+//! - It has at most [`RUNS_MAX`] runs, [`ROWS_MAX`] results of tables, and measurements of [`MEASURED_MAX`] tables for each region.
 //! - The newest measurement of a table outlasts the row and the run that it came from.
+//! - From feature level 5, only a later drill replaces the measurement of a drill.
 //!
 //! Tested below.
 
+use super::lease::is_drill_id;
 use crate::collections::shared::Shared;
+use crate::feature_level::{Feature, FeatureLevel};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,8 +106,8 @@ impl History {
     }
 
     /// Adds a run, or replaces the one with its id.
-    pub(crate) fn record(&mut self, run: &Run) {
-        self.measure(run);
+    pub(crate) fn record(&mut self, run: &Run, level: FeatureLevel) {
+        self.measure(run, level);
         self.runs.retain(|known| known.id != run.id);
         let index = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
         self.runs.insert(index, Shared::new(run.clone()));
@@ -133,7 +136,7 @@ impl History {
         }
     }
 
-    fn measure(&mut self, run: &Run) {
+    fn measure(&mut self, run: &Run, level: FeatureLevel) {
         let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
         // An RTO that exceeds its limit, but has no `is_met`, is only an upper bound that results from a long probe
         // interval.
@@ -150,9 +153,16 @@ impl History {
             index,
             Measured { run: run.id.clone(), at_ms: run.ended_ms, tables: tables.collect() },
         );
-        let mut seen = BTreeSet::new();
+        let mut seen: BTreeSet<String> = BTreeSet::new();
+        let mut drilled = BTreeSet::new();
         for known in all.iter_mut().rev() {
-            known.tables.retain(|table, _| seen.len() < MEASURED_MAX && seen.insert(table.clone()));
+            let is_drill = level.allows(Feature::DrillEvidence) && is_drill_id(&known.run);
+            known.tables.retain(|table, _| {
+                let is_newest = seen.len() < MEASURED_MAX && seen.insert(table.clone());
+                let is_newest_drill =
+                    is_drill && seen.contains(table) && drilled.insert(table.clone());
+                is_newest || is_newest_drill
+            });
         }
         all.retain(|known| !known.tables.is_empty());
     }
@@ -179,6 +189,10 @@ mod tests {
         }
     }
 
+    fn record(history: &mut History, run: &Run) {
+        history.record(run, FeatureLevel::LATEST);
+    }
+
     /// The measured RTOs, in the order of the tables' names.
     fn measured(history: &History) -> Vec<u64> {
         let all: BTreeMap<_, _> = history.measured["a"].iter().flat_map(|it| &it.tables).collect();
@@ -189,8 +203,10 @@ mod tests {
     fn a_year_of_weekly_drills_of_2500_tables_keeps_the_problems_and_the_newest_runs() {
         let mut history = History::default();
         for week in 0..52 {
-            history
-                .record(&Run { problems: if week == 3 { 700 } else { 0 }, ..run(week, 0..2500) });
+            record(
+                &mut history,
+                &Run { problems: if week == 3 { 700 } else { 0 }, ..run(week, 0..2500) },
+            );
         }
         let rows: Vec<usize> = history.runs.iter().map(|run| run.tables.len()).collect();
         assert_eq!((rows[0], rows[3], rows[50], rows[51]), (ROWS_KEPT, 700, 2500, 2500));
@@ -204,7 +220,7 @@ mod tests {
     fn problems_are_dropped_too_if_nothing_else_is_left() {
         let mut history = History::default();
         for number in 0..6 {
-            history.record(&Run { problems: 2500, region: None, ..run(number, 0..2500) });
+            record(&mut history, &Run { problems: 2500, region: None, ..run(number, 0..2500) });
         }
         let rows: Vec<usize> = history.runs.iter().map(|run| run.tables.len()).collect();
         assert_eq!(rows, [10, 10, 2480, 2500, 2500, 2500]);
@@ -213,18 +229,35 @@ mod tests {
     #[test]
     fn a_measurement_outlasts_its_run_and_is_replaced_only_by_a_later_loss() {
         let mut history = History::default();
-        history.record(&run(2, 0..3));
-        history.record(&run(3, 1..2));
-        history.record(&run(1, 0..4));
-        history.record(&Run { is_planned: true, ..run(4, 0..4) });
+        record(&mut history, &run(2, 0..3));
+        record(&mut history, &run(3, 1..2));
+        record(&mut history, &run(1, 0..4));
+        record(&mut history, &Run { is_planned: true, ..run(4, 0..4) });
         let mut unmeasured = run(5, 0..2);
         unmeasured.tables[1].rto_ms_max = Some(1);
         unmeasured.tables[0].outcome = NOT_MEASURED.to_owned();
-        history.record(&unmeasured);
-        history.record(&unmeasured);
+        record(&mut history, &unmeasured);
+        record(&mut history, &unmeasured);
         assert_eq!(Vec::from_iter(history.runs.iter().map(|it| it.began_ms)), [10, 20, 30, 40, 50]);
-        (6..406).for_each(|number| history.record(&run(number, 0..0)));
+        (6..406).for_each(|number| record(&mut history, &run(number, 0..0)));
         assert_eq!((history.runs.len(), history.dropped_until_ms), (RUNS_MAX, Some(55)));
         assert_eq!(measured(&history), [2, 3, 2, 1]);
+    }
+
+    #[test]
+    fn only_a_later_drill_replaces_the_measurement_of_a_drill() {
+        let drill = |number: u64| Run { id: format!("drill-{number:016x}"), ..run(number, 0..1) };
+        let kept = |history: &History| {
+            Vec::from_iter(history.measured["a"].iter().filter_map(|it| it.tables["table-0000"].1))
+        };
+        for (level, expected) in [(4, vec![3_u64]), (5, vec![1, 3])] {
+            let mut history = History::default();
+            for next in [drill(1), run(2, 0..1), run(3, 0..1)] {
+                history.record(&next, FeatureLevel(level));
+            }
+            assert_eq!(kept(&history), expected);
+            history.record(&drill(4), FeatureLevel(level));
+            assert_eq!(kept(&history), [4]);
+        }
     }
 }

@@ -11,7 +11,7 @@ use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::collections::shared::Shared;
 use crate::drills::history::{self, History, Run};
 use crate::drills::lease::{Claims, Lease, Terms, Undo};
-use crate::feature_level::Feature;
+use crate::feature_level::{Feature, FeatureLevel};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +93,12 @@ impl Drills {
         self.ended = self.lease.take().map(|lease| lease.terms.id);
     }
 
-    fn apply(&mut self, command: &DrillCommand, revision_now: u64) -> Result<(), Refusal> {
+    fn apply(
+        &mut self,
+        command: &DrillCommand,
+        revision_now: u64,
+        level: FeatureLevel,
+    ) -> Result<(), Refusal> {
         match command {
             DrillCommand::Acquire(terms) if self.lease_held_by(&terms.id).is_some() => {}
             DrillCommand::Acquire(terms)
@@ -128,7 +133,7 @@ impl Drills {
                 lease.undo = Some(Undo::default());
                 let run = undone_run(lease, cause, *at_ms);
                 if self.history.run(id).is_none() {
-                    self.history.record(&run);
+                    self.history.record(&run, level);
                 }
             }
             DrillCommand::Amend { id, revision, claims, remarks, is_deleting } => {
@@ -156,7 +161,7 @@ impl Drills {
                 }
                 self.end();
             }
-            DrillCommand::Record(run) => self.history.record(run),
+            DrillCommand::Record(run) => self.history.record(run, level),
         }
         Ok(())
     }
@@ -189,14 +194,13 @@ impl GlobalState {
             return Err(Refusal::NotFinalized);
         }
         let revision = self.revision();
-        self.drills.apply(command, revision).map(|()| Done::Changed)
+        self.drills.apply(command, revision, self.feature_level).map(|()| Done::Changed)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::feature_level::FeatureLevel;
     use crate::global::Command;
     use crate::global::tests::Cluster;
     use serde_json::Value;

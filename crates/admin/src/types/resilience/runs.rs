@@ -118,7 +118,7 @@ pub struct Measurements {
     pub measurements: Vec<Measurement>,
 }
 
-/// The newest measured result of a table for the loss of a region.
+/// A measured result of a table for the loss of a region.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Measurement {
