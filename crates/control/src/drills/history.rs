@@ -60,6 +60,8 @@ pub struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rto_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub rto_ms_min: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub rpo_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stranded: Option<u64>,
@@ -81,6 +83,9 @@ pub struct Measured {
     pub at_ms: u64,
     /// The outcome and the RTO of each table.
     pub tables: BTreeMap<String, (String, Option<u64>)>,
+    /// The lower bounds of the RTOs that have no upper bound, by table.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rto_ms_min: BTreeMap<String, u64>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -143,16 +148,22 @@ impl History {
         let is_upper_bound = |row: &Row| {
             row.is_met.is_none() && row.rto_ms.zip(row.rto_ms_max).is_some_and(|(ms, max)| ms > max)
         };
-        let rows =
-            run.tables.iter().filter(|row| row.outcome != NOT_MEASURED && !is_upper_bound(row));
-        let tables = rows.map(|row| (row.table.clone(), (row.outcome.clone(), row.rto_ms)));
+        let mut measured = Measured {
+            run: run.id.clone(),
+            at_ms: run.ended_ms,
+            tables: BTreeMap::new(),
+            rto_ms_min: BTreeMap::new(),
+        };
+        for row in &run.tables {
+            if row.rto_ms_min.is_some() || (row.outcome != NOT_MEASURED && !is_upper_bound(row)) {
+                measured.tables.insert(row.table.clone(), (row.outcome.clone(), row.rto_ms));
+                measured.rto_ms_min.extend(row.rto_ms_min.map(|ms| (row.table.clone(), ms)));
+            }
+        }
         let all = self.measured.entry(region.clone()).or_default();
         all.retain(|known| known.run != run.id);
         let index = all.partition_point(|known| known.at_ms <= run.ended_ms);
-        all.insert(
-            index,
-            Measured { run: run.id.clone(), at_ms: run.ended_ms, tables: tables.collect() },
-        );
+        all.insert(index, measured);
         let mut seen: BTreeSet<String> = BTreeSet::new();
         let mut drilled = BTreeSet::new();
         for known in all.iter_mut().rev() {
@@ -163,6 +174,7 @@ impl History {
                     is_drill && seen.contains(table) && drilled.insert(table.clone());
                 is_newest || is_newest_drill
             });
+            known.rto_ms_min.retain(|table, _| known.tables.contains_key(table));
         }
         all.retain(|known| !known.tables.is_empty());
     }
@@ -259,5 +271,21 @@ mod tests {
             history.record(&drill(4), FeatureLevel(level));
             assert_eq!(kept(&history), [4]);
         }
+    }
+
+    #[test]
+    fn a_lower_bound_is_a_measurement_until_it_is_replaced() {
+        let mut history = History::default();
+        let mut missed = run(1, 0..2);
+        for row in &mut missed.tables {
+            row.outcome = NOT_MEASURED.to_owned();
+            row.rto_ms = None;
+            row.rto_ms_min = Some(8_000);
+        }
+        record(&mut history, &missed);
+        record(&mut history, &run(2, 0..1));
+        let kept = &history.measured["a"][0];
+        assert_eq!(kept.tables.len(), 1);
+        assert_eq!(kept.rto_ms_min, BTreeMap::from([("table-0001".to_owned(), 8_000)]));
     }
 }

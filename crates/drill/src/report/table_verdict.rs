@@ -4,7 +4,7 @@
 //!
 //! - A table meets an objective only by a measurement or an upper bound, and misses it only if a miss was observed.
 //!   Otherwise the objective is undecided.
-//! - The numbers of a [`TableResult`] are the upper bounds of the figures, or absent.
+//! - The numbers of a [`TableResult`] are the upper bounds of the figures, or absent. Only `rto_ms_min` is a lower bound.
 //!
 //! Tested by `table_verdict/tests.rs`.
 
@@ -105,6 +105,9 @@ pub struct TableTrial {
     pub has_lost_copy: Option<bool>,
     /// Its condition before the trial.
     pub assessment: Option<TableAssessment>,
+    /// The downtime that the evidence proves.
+    #[serde(skip)]
+    proven_ms: u64,
     /// The sentence about the objective that it missed.
     #[serde(skip)]
     pub(super) miss: Option<String>,
@@ -210,6 +213,7 @@ impl TableTrial {
                 note: note(&recovery, &rpo, criteria),
                 outcome: recovery.outcome,
                 rto_ms: recovery.rto_ms.upper_bound(),
+                rto_ms_min: None,
                 rpo_ms: rpo.rpo_ms.upper_bound(),
                 stranded: rpo.stranded.upper_bound(),
                 objective,
@@ -225,6 +229,7 @@ impl TableTrial {
             traffic,
             has_lost_copy: criteria.has_lost_copy,
             assessment: criteria.assessment.clone(),
+            proven_ms: recovery.proven_ms,
             miss: sentence("", comparison.missed),
             unproven: sentence(" was not shown to meet its objective", stored.undecided),
         }
@@ -257,6 +262,7 @@ impl TableTrial {
         }
         worse.result.note = worse.result.note.or(better.result.note);
         worse.has_lost_copy = worse.has_lost_copy.max(better.has_lost_copy);
+        worse.proven_ms = worse.proven_ms.max(better.proven_ms);
         worse.unproven = worse.unproven.or(better.unproven);
         worse
     }
@@ -275,7 +281,10 @@ impl TableTrial {
     /// Its row in the history of the cluster, where a measured outcome counts as evidence for the loss of the run's region.
     pub(super) fn into_recorded(self) -> TableResult {
         if self.has_lost_copy != Some(false) {
-            return self.result;
+            let is_missed = self.result.objective.rto_ms_max.is_some_and(|ms| self.proven_ms > ms);
+            let is_only_bound = self.result.rto_ms.is_none() && !self.is_down();
+            let rto_ms_min = (is_missed && is_only_bound).then_some(self.proven_ms);
+            return TableResult { rto_ms_min, ..self.result };
         }
         let outcome = self.result.outcome.as_str().replace('_', " ");
         TableResult {

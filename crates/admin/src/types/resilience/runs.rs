@@ -81,6 +81,9 @@ pub struct TableResult {
     /// An upper bound of the time in which it accepted no writes, or the applications' requests failed. Null if that was not
     /// measured or had not ended.
     pub rto_ms: Option<u64>,
+    /// A lower bound of its RTO, if only that is known and it exceeds the objective. Stored from feature level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rto_ms_min: Option<u64>,
     /// An upper bound of its RPO. Null if that is unknown, or unbounded because its only copy was lost.
     pub rpo_ms: Option<u64>,
     pub stranded: Option<u64>,
@@ -126,7 +129,7 @@ pub struct Measurement {
     pub table: String,
     pub outcome: TableOutcome,
     pub rto_ms: Option<u64>,
-    /// What is known about the RTO of a recorded outage, if it was not measured exactly.
+    /// What is known about the RTO, if it was not measured exactly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rto_bound_ms: Option<crate::types::Figure>,
     /// The id of the run and its end, or those of an outage record and its beginning.

@@ -86,6 +86,18 @@ fn a_refused_probe_does_not_hide_an_earlier_miss() {
 }
 
 #[test]
+fn a_miss_without_an_upper_bound_is_recorded_with_its_lower_bound() {
+    for (until_ms, is_missed) in [(11_500, false), (45_000, true)] {
+        let mut track = probed(ProbeHistory::new(100 * MS, None), 0, &[0..0, 10_000..until_ms]);
+        track.record(60 * SECOND, 60 * SECOND, Response::Refused("denied".to_owned()));
+        let recorded = TableTrial::judge("orders", &track, &criteria()).into_recorded();
+        assert_eq!(recorded.rto_ms, None);
+        assert_eq!(recorded.rto_ms_min.map(|ms| ms > 2_000), is_missed.then_some(true));
+    }
+    assert_eq!(judged("orders", 100, 45_000, &criteria()).into_recorded().rto_ms_min, None);
+}
+
+#[test]
 fn the_rpo_is_judged_where_it_is_known() {
     let is_met = |limit, exposure: Option<(u64, u64)>| {
         let objective = TableObjective { rto_ms_max: None, rpo_ms_max: Some(limit) };

@@ -6,7 +6,7 @@ use super::propose;
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
-    Measurement, Measurements, Run, RunKind, RunVerdict, Runs, RunsQuery, TableObjective,
+    Figure, Measurement, Measurements, Run, RunKind, RunVerdict, Runs, RunsQuery, TableObjective,
     TableResult,
 };
 use meridian_control::drills::history::{self as stored, Row};
@@ -30,7 +30,7 @@ pub(super) fn truncate_text(text: String, characters_max: usize) -> String {
     text.chars().take(characters_max - 1).chain(['…']).collect()
 }
 
-pub(super) async fn record(node: &Node, run: Run) -> Result<(), AdminError> {
+pub(super) async fn record(node: &Node, mut run: Run) -> Result<(), AdminError> {
     let global = node.replication.confirmed_state_with(Feature::Drills).await?;
     let is_unknown = |region: &String| !global.regions().contains_key(region);
     let checks = [
@@ -43,6 +43,11 @@ pub(super) async fn record(node: &Node, run: Run) -> Result<(), AdminError> {
     if let Some((_, text)) = checks.into_iter().find(|(applies, _)| *applies) {
         return Err(AdminError::Invalid(text.to_owned()));
     }
+    if !global.feature_level().allows(Feature::DrillEvidence) {
+        for result in &mut run.tables {
+            result.rto_ms_min = None;
+        }
+    }
     propose(&node.context, vec![DrillCommand::Record(to_stored(run))]).await.map(drop)
 }
 
@@ -53,6 +58,7 @@ fn to_stored(mut run: Run) -> stored::Run {
         table: name(result.table),
         outcome: name(result.outcome.to_string()),
         rto_ms: result.rto_ms,
+        rto_ms_min: result.rto_ms_min,
         rpo_ms: result.rpo_ms,
         stranded: result.stranded,
         rto_ms_max: result.objective.rto_ms_max,
@@ -86,6 +92,7 @@ fn from_stored(run: &stored::Run, with_tables: bool) -> Run {
         table: row.table.clone(),
         outcome: row.outcome.clone().into(),
         rto_ms: row.rto_ms,
+        rto_ms_min: row.rto_ms_min,
         rpo_ms: row.rpo_ms,
         stranded: row.stranded,
         objective: TableObjective { rto_ms_max: row.rto_ms_max, rpo_ms_max: row.rpo_ms_max },
@@ -129,12 +136,13 @@ pub(super) fn measurements(global: &GlobalState) -> Measurements {
     for (region, all) in &global.drills().history.measured {
         for measured in all {
             measurements.extend(measured.tables.iter().map(|(table, (outcome, rto_ms))| {
+                let rto_ms_min = measured.rto_ms_min.get(table).copied();
                 Measurement {
                     region: region.clone(),
                     table: table.clone(),
                     outcome: outcome.clone().into(),
                     rto_ms: *rto_ms,
-                    rto_bound_ms: None,
+                    rto_bound_ms: rto_ms_min.map(|value| Figure::AtLeast { value }),
                     run: measured.run.clone(),
                     at_ms: measured.at_ms,
                 }

@@ -195,5 +195,12 @@ async fn runs_are_recorded_from_feature_level_4() {
     assert!(call::<Runs>(node, later).await.unwrap().runs.is_empty());
     let measured = call::<Measurements>(node, DrillCall::Measurements).await.unwrap().measurements;
     assert_eq!(Vec::from_iter(measured.iter().map(|it| (it.rto_ms, it.at_ms))), [(Some(900), 9)]);
+
+    let mut bounded = run.clone();
+    bounded.tables[0].rto_ms = None;
+    bounded.tables[0].rto_ms_min = Some(8_000);
+    answered(async || record(bounded.clone()).await).await;
+    let measured = call::<Measurements>(node, DrillCall::Measurements).await.unwrap().measurements;
+    assert_eq!(measured[0].rto_bound_ms.as_ref().and_then(|rto| rto.meets(5_000)), Some(false));
     cluster.stop().await;
 }
