@@ -11,6 +11,7 @@
 //!
 //! - A replica that does not respond is reported as a difference, and does not end the comparison.
 //! - A pass that could not compare every replica dismisses no difference, and never finds a table equal.
+//! - A difference is not dismissed because its partition has split or moved.
 //! - Two regions are compared only if the table's description lists replicas.
 //!
 //! Tested below, in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
@@ -51,6 +52,8 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(10);
 const STALL_PASSES_MIN: u32 = 10;
 /// How long a comparison is retried while it fails with a different error each time, as it does while partitions split.
 const CHANGING_ERROR_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often a comparison may begin again because a differing partition has split or moved.
+const RESTARTS_MAX: u32 = 10;
 /// Interval between comparisons.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for a response about a table.
@@ -86,6 +89,8 @@ pub struct Comparison {
     suspected_stalls: Vec<String>,
     /// For each partition whose replicas could not be compared, the reason.
     uncompared: BTreeMap<String, String>,
+    /// The nodes of each partition, by the name with which its differences begin.
+    placement: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl Comparison {
@@ -95,6 +100,16 @@ impl Comparison {
         self.differences.extend(part.differences);
         self.suspected_stalls.extend(part.suspected_stalls);
         self.uncompared.extend(part.uncompared);
+        self.placement.extend(part.placement);
+    }
+
+    /// Whether a partition with a difference has split or moved since, so that `later` describes it in other words.
+    fn is_outdated_by(&self, later: &Comparison) -> bool {
+        self.placement.iter().any(|(name, nodes)| {
+            let prefix = format!("{name}: ");
+            later.placement.get(name) != Some(nodes)
+                && self.differences.iter().any(|difference| difference.starts_with(&prefix))
+        })
     }
 }
 
@@ -186,6 +201,7 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
     let began = Instant::now();
     let mut before: Option<Comparison> = None;
     let mut passes = 0;
+    let mut restarts = 0;
     let mut first_pass_began = began;
     let mut incomplete: Option<Comparison> = None;
     let mut errors: BTreeSet<String> = BTreeSet::new();
@@ -207,6 +223,16 @@ async fn compare_until_stable<F: Future<Output = anyhow::Result<Comparison>>>(
                     }
                 }
                 incomplete = Some(comparison);
+            }
+            Ok(comparison) if before.as_ref().is_some_and(|it| it.is_outdated_by(&comparison)) => {
+                restarts += 1;
+                anyhow::ensure!(
+                    restarts <= RESTARTS_MAX,
+                    "the partitions of {} keep splitting or moving; try again once they have settled",
+                    comparison.table
+                );
+                before = None;
+                passes = 0;
             }
             Ok(mut comparison) => {
                 passes += 1;
@@ -469,6 +495,31 @@ mod tests {
                 }
             };
             assert_eq!(compare_until_stable(compare).await.is_ok(), succeeds, "{missing:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_split_or_a_move_does_not_dismiss_a_difference_between_replicas() {
+        /// The partition and its node in a pass.
+        type Place = fn(u64) -> [u64; 2];
+        let cases: [(Place, Option<usize>); 3] = [
+            (|pass| [pass.min(2), 1], Some(1)),
+            (|pass| [1, pass.min(2)], Some(1)),
+            (|pass| [pass, 1], None),
+        ];
+        for (place, expected) in cases {
+            let mut pass = 0;
+            let compare = || {
+                pass += 1;
+                let [partition, node] = place(pass);
+                let name = format!("eu partition {partition}");
+                let mut comparison = Comparison::default();
+                comparison.differences.push(format!("{name}: node {node} differs"));
+                comparison.placement.insert(name, BTreeSet::from([node]));
+                std::future::ready(anyhow::Ok(comparison))
+            };
+            let found = compare_until_stable(compare).await.ok();
+            assert_eq!(found.map(|it| it.differences.len()), expected);
         }
     }
 }

@@ -35,21 +35,22 @@ pub(super) async fn compare(
     cluster: &Cluster,
     partition: &PartitionView,
 ) -> anyhow::Result<Comparison> {
+    let name = format!("{} partition {}", partition.region, partition.partition);
+    let mut comparison = Comparison::default();
+    comparison.placement.insert(name.clone(), partition.replicas.iter().copied().collect());
     let mut difference = None;
     let mut obstacle = None;
     for attempt in 1..=ATTEMPTS {
         let digests = digests(cluster, partition).await?;
         obstacle = None;
         match compare_digests(&digests) {
-            DigestComparison::Equal => return Ok(Comparison::default()),
+            DigestComparison::Equal => return Ok(comparison),
             DigestComparison::Different(description) => difference = Some(description),
             DigestComparison::NotComparable(description) => obstacle = Some(description),
             DigestComparison::Applying => {}
         }
         tokio::time::sleep(BACKOFF_STEP * attempt).await;
     }
-    let name = format!("{} partition {}", partition.region, partition.partition);
-    let mut comparison = Comparison::default();
     let mut found = Vec::from_iter(difference);
     match obstacle {
         Some(description) => {
