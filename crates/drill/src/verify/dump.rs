@@ -19,7 +19,7 @@ pub struct StoredItem {
     /// The version of the write that produced the item.
     pub version: String,
     /// A hash of the content, because whole tables are compared and the items may be large.
-    content: u64,
+    pub(super) content: u64,
 }
 
 /// A table in one region.

@@ -12,7 +12,8 @@
 //! - A replica that does not respond is reported as a difference, and does not end the comparison.
 //! - A pass that could not compare every replica dismisses no difference, and never finds a table equal.
 //! - A difference is not dismissed because its partition has split or moved.
-//! - Two regions are compared only if the table's description lists replicas.
+//! - Two regions are compared only if the table's descriptions list them as replicas. An unrelated table of the same
+//!   name is checked only within its region.
 //!
 //! Tested below, in `verify/dump.rs` and `verify/replicas.rs`, and as a whole by `rehearsal.rs`.
 
@@ -77,6 +78,8 @@ pub struct Comparison {
     pub table: String,
     /// Regions that hold it.
     pub regions: Vec<String>,
+    /// Regions with an unrelated table of the same name.
+    unrelated_regions: Vec<String>,
     /// Partitions whose replicas were compared, over all regions.
     pub partitions: usize,
     /// Items of one region.
@@ -153,6 +156,7 @@ fn json_of(comparison: &Comparison) -> Value {
     json!({
         "table": comparison.table,
         "regions": comparison.regions,
+        "unrelated_regions": comparison.unrelated_regions,
         "partitions": comparison.partitions,
         "items": comparison.items,
         "index_entries": comparison.entries,
@@ -174,6 +178,11 @@ fn print(comparison: &Comparison) {
         comparison.partitions,
         comparison.regions.join(", ")
     );
+    for region in &comparison.unrelated_regions {
+        outln!(
+            "  The unrelated table of this name in {region} was checked only within its region."
+        );
+    }
     for difference in comparison.differences.iter().take(LISTED_MAX) {
         outln!("  {difference}");
     }
@@ -291,15 +300,31 @@ async fn compare_once(
     work: &PartitionProgress,
 ) -> anyhow::Result<Comparison> {
     work.begin_pass();
-    let regions = regions_of(cluster, table).await?;
-    let parts = regions.iter().map(|region| compare_region(cluster, region, table, scope, work));
+    let holders = holders_of(cluster, table).await?;
+    let parts = holders.iter().map(|it| compare_region(cluster, it.region, table, scope, work));
     let parts = try_join_all(parts).await?;
+    Ok(compare_between_regions(table, &holders, parts))
+}
+
+/// Combines the results of [`compare_region`], which are in the order of `holders`.
+fn compare_between_regions(
+    table: &str,
+    holders: &[Holder<'_>],
+    parts: Vec<(Comparison, Option<RegionDump>)>,
+) -> Comparison {
     let mut comparison = Comparison { table: table.to_owned(), ..Comparison::default() };
     let mut dumps: Vec<RegionDump> = Vec::new();
-    for (region, (part, dump)) in regions.iter().zip(parts) {
-        comparison.regions.push(region.name.clone());
+    for (holder, (part, dump)) in holders.iter().zip(parts) {
+        let name = &holder.region.name;
+        let is_replica =
+            !holder.replicas.is_empty() || holders.iter().any(|it| it.replicas.contains(name));
         comparison.add(part);
-        dumps.extend(dump);
+        if is_replica || holders.len() == 1 {
+            comparison.regions.push(name.clone());
+            dumps.extend(dump);
+        } else {
+            comparison.unrelated_regions.push(name.clone());
+        }
     }
     comparison.items = dumps.first().map_or(0, |dump| dump.items.len());
     for other in dumps.iter().skip(1) {
@@ -307,7 +332,7 @@ async fn compare_once(
         comparison.suspected_stalls.extend(dump::suspected_stalls(&dumps[0], other));
         comparison.suspected_stalls.extend(dump::suspected_stalls(other, &dumps[0]));
     }
-    Ok(comparison)
+    comparison
 }
 
 /// Compares what one region holds of a table, and returns its items unless only the indexes are compared.
@@ -339,10 +364,16 @@ async fn compare_region(
     Ok((comparison, Some(dump)))
 }
 
-/// The regions that hold a table. If several do, they must be replicas of each other.
-async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec<&'c Region>> {
+/// A region that has a table of the given name.
+struct Holder<'c> {
+    region: &'c Region,
+    /// The other regions that its description lists as replicas.
+    replicas: BTreeSet<String>,
+}
+
+/// The regions that hold a table. If several do, it must be replicated in at least one of them.
+async fn holders_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec<Holder<'c>>> {
     let mut holding = Vec::new();
-    let mut replicas = BTreeSet::new();
     let body = json!({ "TableName": table });
     let requests = cluster
         .regions
@@ -354,8 +385,8 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
                 let listed = response["Table"]["Replicas"].as_array();
                 let names =
                     listed.into_iter().flatten().map(|replica| replica["RegionName"].clone());
-                replicas.extend(names.filter_map(|name| name.as_str().map(str::to_owned)));
-                holding.push(region);
+                let replicas = names.filter_map(|name| name.as_str().map(str::to_owned)).collect();
+                holding.push(Holder { region, replicas });
             }
             Outcome::Failed { code, .. } if code == "ResourceNotFoundException" => {}
             Outcome::Failed { code, body } => anyhow::bail!("DescribeTable: {code}: {body}"),
@@ -365,9 +396,9 @@ async fn regions_of<'c>(cluster: &'c Cluster, table: &str) -> anyhow::Result<Vec
     }
     anyhow::ensure!(!holding.is_empty(), "no region has a table {table}");
     anyhow::ensure!(
-        holding.len() == 1 || !replicas.is_empty(),
+        holding.len() == 1 || holding.iter().any(|it| !it.replicas.is_empty()),
         "table {table} exists in {} but is not replicated: nothing to compare between regions",
-        Vec::from_iter(holding.iter().map(|region| region.name.as_str())).join(", ")
+        Vec::from_iter(holding.iter().map(|it| it.region.name.as_str())).join(", ")
     );
     Ok(holding)
 }
@@ -521,5 +552,31 @@ mod tests {
             let found = compare_until_stable(compare).await.ok();
             assert_eq!(found.map(|it| it.differences.len()), expected);
         }
+    }
+
+    #[test]
+    fn a_global_table_is_not_compared_with_an_unrelated_table_of_its_name() {
+        let regions: [Region; 3] = ["a", "b", "c"].map(|name| {
+            serde_json::from_value(json!({"name": name, "endpoints": [], "nodes": []})).unwrap()
+        });
+        // The table in `a` is unrelated, and `c` does not list `b` yet.
+        let listed = [None, Some("c"), None];
+        let holders = Vec::from_iter(regions.iter().zip(listed).map(|(region, listed)| Holder {
+            region,
+            replicas: listed.into_iter().map(str::to_owned).collect(),
+        }));
+        let compare = |contents: [u64; 3]| {
+            let parts = regions.iter().zip(contents).map(|(region, content)| {
+                let item = StoredItem { partition: 1, version: "1".to_owned(), content };
+                let items = BTreeMap::from([("key".to_owned(), item)]);
+                (Comparison::default(), Some(RegionDump { region: region.name.clone(), items }))
+            });
+            compare_between_regions("t", &holders, parts.collect())
+        };
+        let equal = compare([9, 1, 1]);
+        assert_eq!(equal.differences, Vec::<String>::new());
+        assert_eq!(equal.regions, ["b", "c"]);
+        assert_eq!(equal.unrelated_regions, ["a"]);
+        assert_eq!(compare([1, 1, 2]).differences.len(), 1);
     }
 }
