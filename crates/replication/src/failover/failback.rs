@@ -17,7 +17,7 @@ use crate::failover::handover::{
     Attempt, HandoverError, new_epoch, outcome_of, recorded_handover, report_unproven,
 };
 use crate::failover::stranded::{shared_tables, unlisted_warning};
-use crate::failover::stranded_count::first_arrival_ms;
+use crate::failover::stranded_count::{first_arrival_ms, outage_start_ms};
 use crate::operations::take_over;
 use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
@@ -50,13 +50,15 @@ const HANDOVER_BACKOFF: Duration = Duration::from_secs(1);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The earliest time at which clients can have left the region. One that only the routers left has kept its status, so
-/// its absence began with its first outage, or else after its previous failback.
-fn absent_since_ms(work: operations::Failback) -> u64 {
-    work.away_since_ms.unwrap_or(work.stranded_since_ms)
-}
-
 impl Replication {
+    /// The earliest time at which clients can have left the region. One that only the routers left has kept its status, so
+    /// its absence began with its first outage, or else after its previous failback.
+    fn absent_since_ms(&self, region: &str, work: operations::Failback) -> u64 {
+        let global = self.node.control.global_state();
+        let began_ms = |marked_ms| outage_start_ms(global.outages(), region, marked_ms);
+        work.away_since_ms.map_or(work.stranded_since_ms, began_ms)
+    }
+
     /// Returns a region to service, and waits until it is Active and has caught up.
     #[boxed]
     pub async fn fail_back(&self, region: &str, force: bool) -> Result<Failback, AdminError> {
@@ -124,7 +126,8 @@ impl Replication {
         {
             return Ok(previous);
         }
-        self.check_namesakes(region, absent_since_ms(work), force).await?;
+        let absent_since_ms = self.absent_since_ms(region, work);
+        self.check_namesakes(region, absent_since_ms, force).await?;
         let began = rt::now();
         let epoch = self.begin_recovery(&global, region, work, &execution).await?;
         let begun = self.operation_of(&execution);
@@ -187,8 +190,8 @@ impl Replication {
             self.await_mutual_catch_up(region, epoch, work.force, execution).await?;
             execution.report("listing the stranded writes");
             let mut listed = self.list_stranded(region, work).await?;
-            let mut warnings =
-                self.check_namesakes(region, absent_since_ms(work), work.force).await?;
+            let absent_since_ms = self.absent_since_ms(region, work);
+            let mut warnings = self.check_namesakes(region, absent_since_ms, work.force).await?;
             execution.report("handing the traffic over");
             let (epoch, warning) = self.return_traffic(region, epoch, work.force).await?;
             let handover = Some(outcome_of(warning.as_deref()));
@@ -253,7 +256,7 @@ impl Replication {
             warnings: Vec::from_iter(unlisted_warning(&self.node.control.global_state(), region)),
             made_meanwhile: work
                 .away_since_ms
-                .map(|since| self.tables_created_since(region, since))
+                .map(|_| self.tables_created_since(region, self.absent_since_ms(region, work)))
                 .unwrap_or_default(),
             ..Failback::default()
         })

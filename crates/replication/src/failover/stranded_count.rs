@@ -48,6 +48,14 @@ pub(super) fn first_arrival_ms(history: &History, region: &str, restored_ms: u64
     unlisted.map(|outage| arrival_period(history, outage).start).min().unwrap_or(restored_ms)
 }
 
+/// The beginning of the outage during which a region became Lost or Evacuated at `marked_ms`. An operator may mark a
+/// region long after it has failed.
+pub(super) fn outage_start_ms(history: &History, region: &str, marked_ms: u64) -> u64 {
+    let outages = history.outages.iter().filter(|it| it.region == region);
+    let lasting = outages.filter(|it| it.ended_ms().is_none_or(|ended_ms| ended_ms > marked_ms));
+    lasting.map(|it| it.began_ms).fold(marked_ms, u64::min)
+}
+
 /// The period in which the other regions received the stranded writes of this outage, and of no other.
 fn arrival_period(history: &History, outage: &Outage) -> Range<u64> {
     let others = || history.outages.iter().filter(|it| it.region == outage.region);
@@ -117,6 +125,17 @@ mod tests {
 
         evacuation.observations.get_mut("router").unwrap().departure = Some("silent".to_owned());
         assert_eq!(first_arrival(&[&evacuation]), 300_000 - DETECTION_MS_MAX);
+    }
+
+    #[test]
+    fn an_absence_begins_with_the_outage_and_not_with_the_mark() {
+        let earlier = witnessed("a", RESTORED_MS, 200_000);
+        let other = Outage { lost_ms: Some(260_000), ..witnessed("b", 0, 250_000) };
+        let marked = Outage { lost_ms: Some(900_000), ..witnessed("a", RESTORED_MS, 300_000) };
+        let outages = [earlier, other, marked].into_iter().map(Shared::new).collect();
+        let history = History { outages, ..History::default() };
+        assert_eq!(outage_start_ms(&history, "a", 900_000), 300_000);
+        assert_eq!(outage_start_ms(&History::default(), "a", 900_000), 900_000);
     }
 
     #[test]
