@@ -113,15 +113,7 @@ impl RegionOperations {
         if !global.is_last_serving_region(failed) || self.node.is_majority_alive(&nodes) {
             return Ok(None);
         }
-        // If this node has had no contact with the region since it started, the region may have served until now.
-        let silent = nodes
-            .iter()
-            .filter_map(|id| self.node.peers.link(*id).silent)
-            .min()
-            .unwrap_or_default();
-        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
-        let heard_ms = self.node.options.clock.now_ms().saturating_sub(silent_ms);
-        let heard_ms = heard_ms.max(global.last_heard_ms(failed).unwrap_or(0));
+        let heard_ms = self.replication.last_heard_ms(global, failed);
         let Some(standby) = self.replication.find_standby(global, failed, heard_ms).await else {
             let mut candidates = global.standbys(failed).into_iter().map(|(name, _)| name);
             return match candidates.find(|name| global.nodes_of(name).next().is_some()) {

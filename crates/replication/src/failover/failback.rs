@@ -7,7 +7,8 @@
 //!   the last Active region ends a failback earlier.
 //! - It ends with a handover. Without a proof the traffic stays, unless the operator forces it or the feature level
 //!   has no handovers.
-//! - Unless it is forced, it hides no table that has replaced one of the region's.
+//! - Unless it is forced, it hides no table that has replaced one of the region's, and serves no outdated copy of a
+//!   table whose other regions are Lost.
 //! - The failback lists each write that only this region had, with its outcome, and the tables that
 //!   the region lacks.
 
@@ -128,6 +129,7 @@ impl Replication {
         }
         let absent_since_ms = self.absent_since_ms(region, work);
         self.check_namesakes(region, absent_since_ms, force).await?;
+        self.check_unserved_tables(region, absent_since_ms, force).await?;
         let began = rt::now();
         let epoch = self.begin_recovery(&global, region, work, &execution).await?;
         let begun = self.operation_of(&execution);
@@ -192,6 +194,7 @@ impl Replication {
             let mut listed = self.list_stranded(region, work).await?;
             let absent_since_ms = self.absent_since_ms(region, work);
             let mut warnings = self.check_namesakes(region, absent_since_ms, work.force).await?;
+            warnings.extend(self.check_unserved_tables(region, absent_since_ms, work.force).await?);
             execution.report("handing the traffic over");
             let (epoch, warning) = self.return_traffic(region, epoch, work.force).await?;
             let handover = Some(outcome_of(warning.as_deref()));

@@ -6,18 +6,29 @@
 //!
 //! - A standby that cannot show such a timestamp for every table that it shares is not current. Its nodes forget the
 //!   timestamps when they stop, so that includes a region which was shut down until after the failure.
+//! - A failback applies the same rule to each table that no region serves, even if other tables are still served.
 //!
 //! Tested by `cluster_tests/regions/last_region.rs` of `meridian-node`.
 
 use crate::context::Replication;
+use crate::failover::handover_proof::Proof;
+use crate::failover::stranded::is_unserved;
+use crate::regions::record;
 use crate::replication_status::RegionReplicationStatus;
-use meridian_base::boxed;
+use meridian_admin::backend::AdminError;
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
+use meridian_base::{TableId, boxed};
 use meridian_control::global::failover::{StandbyCondition, choose_standby, is_current};
-use meridian_control::global::{GlobalState, RegionStatus};
+use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
 use meridian_geo::ReceivedTimestamps;
+use meridian_replica::messages::regions::RegionsRequest;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long a failback waits for the writes of a Lost region that responds.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A region that is out of service, responds, and has a quorum.
 #[derive(Debug)]
@@ -73,8 +84,8 @@ impl Replication {
         let mut responding = Vec::new();
         for (name, record) in global.standbys(failed) {
             let Some(status) = self.confirmed_status_of_region(name).await else { continue };
-            let oldest =
-                oldest_table(global, &status, name, failed, self.node.options.clock.now_ms());
+            let now_ms = self.node.options.clock.now_ms();
+            let oldest = oldest_table(global, &status, name, failed, now_ms, |_| true);
             let lag_ms =
                 |table: &TableProgress| table.closed_ms.map(|ms| heard_ms.saturating_sub(ms));
             let standby = Standby {
@@ -92,6 +103,90 @@ impl Replication {
         }
         choose_standby(responding, Standby::is_safe)
     }
+
+    /// When a silent region last responded. If this node has had no contact with the region since it started, the region
+    /// may have served until now.
+    pub fn last_heard_ms(&self, global: &GlobalState, region: &str) -> u64 {
+        let silences =
+            global.nodes_of(region).filter_map(|(id, _)| self.node.peers.link(id).silent);
+        let silent = silences.min().unwrap_or_default();
+        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
+        let heard_ms = self.node.options.clock.now_ms().saturating_sub(silent_ms);
+        heard_ms.max(global.last_heard_ms(region).unwrap_or(0))
+    }
+
+    /// Refuses the failback of a region that would serve a table without the writes of a region which served it after
+    /// `absent_since_ms` and is now Lost. With `force`, it returns a warning for each such region instead.
+    pub(super) async fn check_unserved_tables(
+        &self,
+        region: &str,
+        absent_since_ms: u64,
+        force: bool,
+    ) -> Result<Vec<String>, AdminError> {
+        let global = self.node.control.global_state();
+        let mut warnings = Vec::new();
+        if record(&global, region)?.status.is_active() {
+            return Ok(warnings);
+        }
+        let mut unserved = BTreeSet::new();
+        for (_, table, _) in global.tables_of(region) {
+            if is_unserved(&global, table, region) {
+                unserved.insert(table.table);
+            }
+        }
+        for (lost, known) in global.regions() {
+            let served_later = lost != region
+                && known.status == RegionStatus::Lost
+                && known.since_ms >= absent_since_ms;
+            if !served_later || unserved.is_empty() {
+                continue;
+            }
+            let Some(missing) = self.writes_missing_from(&global, region, lost, &unserved).await
+            else {
+                continue;
+            };
+            if !force {
+                return Err(AdminError::Refused(format!(
+                    "the traffic was not moved, because {missing}. No region in service has those writes. Repeat \
+                     the command while the nodes of {lost} run, or add --force to serve without the writes. New \
+                     writes to the same items then overwrite them permanently"
+                )));
+            }
+            warnings.push(missing);
+        }
+        Ok(warnings)
+    }
+
+    /// Describes the writes of `lost` to some tables that `region` may lack. If `lost` responds, it first waits for them.
+    async fn writes_missing_from(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        lost: &str,
+        tables: &BTreeSet<TableId>,
+    ) -> Option<String> {
+        if self.node.is_region_alive(lost) {
+            let proof = Proof::new(self, global, region, DELIVERY_TIMEOUT).ok()?;
+            let proof = proof.for_tables(tables).without_relays();
+            let request = RegionsRequest::ReplicationStatus;
+            let error = proof.prove_delivered_from(lost, &request).await.err()?;
+            return Some(format!("{region} has not caught up with {lost}: {error}"));
+        }
+        let status = self.status_of_region(region).await;
+        let now_ms = self.node.options.clock.now_ms();
+        let is_included = |table: &GlobalTable| tables.contains(&table.table);
+        let TableProgress { table, closed_ms } =
+            oldest_table(global, &status, region, lost, now_ms, is_included)?;
+        let heard_ms = self.last_heard_ms(global, lost).min(global.regions().get(lost)?.since_ms);
+        if is_current(closed_ms.map(|ms| heard_ms.saturating_sub(ms))) {
+            return None;
+        }
+        let since = match closed_ms {
+            Some(ms) => format!("after {}Z", iso_label(ms)),
+            None => format!("since {region} left service"),
+        };
+        Some(format!("{region} may lack the writes to table {table} that {lost} accepted {since}"))
+    }
 }
 
 fn oldest_table(
@@ -100,11 +195,13 @@ fn oldest_table(
     standby: &str,
     failed: &str,
     now_ms: u64,
+    is_included: impl Fn(&GlobalTable) -> bool,
 ) -> Option<TableProgress> {
     let origin = global.regions().get(failed)?.id.number;
     let shared = global.tables_of(standby).filter(|(_, table, replica)| {
         replica.status == ReplicaStatus::Active
             && table.status_in(failed) == Some(ReplicaStatus::Active)
+            && is_included(table)
     });
     let progress = shared.map(|(name, table, _)| {
         let received = status.received_of(table.table);

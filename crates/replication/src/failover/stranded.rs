@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream};
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{self, StrandedWrite};
 use meridian_base::{NodeId, PartitionId, TableId, Version};
-use meridian_control::global::GlobalState;
+use meridian_control::global::{GlobalState, GlobalTable};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::StrandedSummary;
 use meridian_partition::{StrandedOutcome, StrandedRecord};
@@ -194,14 +194,27 @@ fn add_record(
     }
 }
 
-/// A warning if the other regions of the shared tables are all out of service, so that none can list stranded writes.
+/// Whether no region other than `region` serves a table.
+pub(super) fn is_unserved(global: &GlobalState, table: &GlobalTable, region: &str) -> bool {
+    !global.regions().iter().any(|(name, known)| {
+        name != region
+            && known.takes_traffic()
+            && table.status_in(name) == Some(ReplicaStatus::Active)
+    })
+}
+
+/// A warning if the other regions of a table are all out of service, so that none can list its stranded writes.
 pub(super) fn unlisted_warning(global: &GlobalState, region: &str) -> Option<String> {
-    let replicas = global.tables_of(region).flat_map(|(_, table, _)| table.replicas.keys());
-    let others: BTreeSet<&str> = replicas.map(String::as_str).filter(|it| *it != region).collect();
-    (!others.is_empty() && survivors(global, region).is_empty()).then(|| {
+    let tables = global.tables_of(region).map(|(_, table, _)| table);
+    let unserved = tables.filter(|table| is_unserved(global, table, region));
+    let replicas = unserved.flat_map(|table| table.replicas.keys()).map(String::as_str);
+    let is_away = |name: &str| global.regions().get(name).is_some_and(|it| !it.takes_traffic());
+    let others: BTreeSet<&str> = replicas.filter(|it| *it != region && is_away(it)).collect();
+    (!others.is_empty()).then(|| {
         format!(
-            "no other region with the tables of {region} is in service, so {region} may lack writes of {others}, and \
-             its stranded writes are not listed. Repeat this command after the failback of {others} to list them",
+            "{region} has tables that no other region in service has, so it may lack writes of {others}, and the \
+             stranded writes of those tables are not listed. Repeat this command after the failback of {others} to \
+             list them",
             others = Vec::from_iter(others).join(", ")
         )
     })

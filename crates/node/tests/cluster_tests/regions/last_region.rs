@@ -1,7 +1,9 @@
 //! The failure of the last serving region. Region 1 is Evacuated, region 2 serves, and region 3 has no tables.
 
 use super::drills::begin_evacuation_drill;
-use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, pause_replication};
+use crate::cluster_tests::harness::testing::{
+    Cluster, answered, change, eventually, pause_replication,
+};
 use meridian_admin::backend::AdminError;
 use meridian_api::backend::Backend;
 use meridian_control::feature_level::FeatureLevel;
@@ -117,5 +119,68 @@ async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
     );
     answered(async || node.regions.region_fail(SERVING, None, true).await).await;
     assert_reactivated(&cluster).await;
+    cluster.stop().await;
+}
+
+/// Marks the serving region Lost without a reactivation, as happens when region 3 has another of its tables.
+async fn lose_serving_region(cluster: &Cluster) {
+    let replication = &cluster.node(1).replication;
+    let mark = async || {
+        let epoch = record(cluster, SERVING).epoch;
+        replication.set_region_status(SERVING, RegionStatus::Lost, epoch).await
+    };
+    let is_lost = || record(cluster, SERVING).status == RegionStatus::Lost;
+    change(mark, is_lost).await;
+    eventually("it is Lost", async || is_lost()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_serves_an_outdated_table_only_by_force() {
+    let cluster = start(FeatureLevel::LATEST, None).await;
+    let replication = &cluster.node(1).replication;
+    evacuate(&cluster).await;
+    cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
+    cluster.put(2, "k", "missed").await;
+    tokio::time::sleep(Duration::from_millis(STANDBY_LAG_MS_MAX + 3_000)).await;
+    stop_serving_region(&cluster).await;
+    lose_serving_region(&cluster).await;
+
+    let missing = "region-1 may lack the writes to table t that region-2 accepted";
+    eventually("it is refused", async || {
+        replication.fail_back(STANDBY, false).await.unwrap_err().to_string().contains(missing)
+    })
+    .await;
+    assert_eq!(record(&cluster, STANDBY).status, RegionStatus::Evacuated);
+    let warnings = answered(async || replication.fail_back(STANDBY, true).await).await.warnings;
+    assert!(warnings.iter().any(|it| it.contains(missing)), "{warnings:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_serves_a_current_table_of_a_lost_region() {
+    let cluster = start(FeatureLevel::LATEST, None).await;
+    evacuate(&cluster).await;
+    stop_serving_region(&cluster).await;
+    lose_serving_region(&cluster).await;
+    answered(async || cluster.node(1).replication.fail_back(STANDBY, false).await).await;
+    assert_reactivated(&cluster).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failback_waits_for_a_table_that_only_a_lost_region_has_written() {
+    let cluster = start(FeatureLevel::LATEST, None).await;
+    evacuate(&cluster).await;
+    cluster.node(2).faults.set_network_faults(&[pause_replication(1)]);
+    cluster.put(2, "k", "missed").await;
+    lose_serving_region(&cluster).await;
+    let fail_back = async || cluster.node(1).replication.fail_back(STANDBY, false).await;
+    eventually("it is refused", async || {
+        fail_back().await.unwrap_err().to_string().contains("has not caught up with region-2")
+    })
+    .await;
+    cluster.node(2).faults.set_network_faults(&[]);
+    answered(fail_back).await;
+    assert_eq!(cluster.get(1, "k").await.as_deref(), Some("missed"));
     cluster.stop().await;
 }
