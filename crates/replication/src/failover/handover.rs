@@ -136,7 +136,7 @@ impl Replication {
     pub(super) async fn hand_over(&self, attempt: &Attempt<'_>) -> Result<u64, HandoverError> {
         let region = attempt.region;
         let dry_run = RegionsRequest::ReplicationStatus;
-        self.prove(region, &dry_run, attempt.catch_up)
+        self.prove_with_homes(region, &dry_run, attempt.catch_up)
             .await
             .map_err(|error| HandoverError::Behind(error.to_string()))?;
         if attempt.is_failback {
@@ -152,7 +152,7 @@ impl Replication {
                 ReturnWithoutHandover,
                 return Ok(self.node.control.global_state().handover_sources(region))
             );
-            self.prove(region, &fence, PROOF_TIMEOUT).await
+            self.prove_with_homes(region, &fence, PROOF_TIMEOUT).await
         };
         let completed = match proven.await {
             Ok(sources) => {
@@ -205,6 +205,18 @@ impl Replication {
         try_join(proof.prove_delivered(&sources, request), fenced).await?;
         proof.prove_merged().await?;
         Ok(sources)
+    }
+
+    /// Like [`Replication::prove`], but also for the tables that the target lacks.
+    async fn prove_with_homes(
+        &self,
+        target: &str,
+        request: &RegionsRequest,
+        timeout: Duration,
+    ) -> Result<BTreeSet<String>, ProofError> {
+        let shared = self.prove(target, request, timeout);
+        let lacking = self.prove_homes(target, request, timeout);
+        try_join(shared, lacking).await.map(|(sources, ())| sources)
     }
 
     /// Proves that the target has the writes of the other Recovering regions. Such a region may have served

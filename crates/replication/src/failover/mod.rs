@@ -9,6 +9,7 @@ pub mod failback;
 pub(crate) mod fences;
 pub mod handover;
 pub(crate) mod handover_proof;
+mod homes;
 mod namesakes;
 pub mod relay;
 pub mod standby;

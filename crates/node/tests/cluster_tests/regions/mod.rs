@@ -5,6 +5,7 @@ pub(crate) mod currency;
 pub(crate) mod delayed_steps;
 mod drills;
 pub(crate) mod handover;
+mod homes;
 pub(crate) mod housekeeping;
 pub(crate) mod idempotency_tokens;
 pub(crate) mod interrupted_transactions;

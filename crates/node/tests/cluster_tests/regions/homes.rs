@@ -1,0 +1,29 @@
+//! Planned moves of the traffic of region 2, which lacks a table of regions 1 and 3. Its routers use region 1 for that table.
+
+use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, pause_replication};
+
+const LACKING: &str = "region-2";
+
+async fn start() -> Cluster {
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    cluster.add_replica(3).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_handover_waits_for_the_home_of_a_table_that_its_target_lacks() {
+    let cluster = start().await;
+    let replication = &cluster.node(1).replication;
+    cluster.node(3).faults.set_network_faults(&[pause_replication(1)]);
+    cluster.put(3, "k", "only in 3").await;
+    let hand_over = async || replication.hand_over_to_preferred(LACKING, 0).await;
+    eventually("it is refused", async || {
+        hand_over().await.unwrap_err().to_string().contains("of the writes of region-3")
+    })
+    .await;
+    cluster.node(3).faults.set_network_faults(&[]);
+    answered(hand_over).await;
+    assert_eq!(cluster.get(1, "k").await.as_deref(), Some("only in 3"));
+    cluster.stop().await;
+}
