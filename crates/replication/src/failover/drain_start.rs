@@ -27,7 +27,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Replication {
-    /// Returns the region's new epoch, and a warning if the target has not caught up.
+    /// Returns the region's new epoch, and a warning if the target may lack writes of a third region.
     pub(super) async fn start_drain(
         &self,
         region: &str,
@@ -36,6 +36,7 @@ impl Replication {
         execution: &Execution,
     ) -> Result<(u64, Option<String>), AdminError> {
         let target = work.target.as_str();
+        let moved = self.moved_homes_warning(region, target);
         let recorded = |start, warning| {
             let begin = self.begin_command(
                 execution,
@@ -54,7 +55,7 @@ impl Replication {
                 && record(&global, target)?.status.is_active();
             if !is_legal || self.handover_obstacle().is_some() {
                 // If the move is not allowed, the global group refuses it and returns the reason.
-                return Ok((self.set_region_status(region, draining, epoch).await?, None));
+                return Ok((self.set_region_status(region, draining, epoch).await?, moved));
             }
             let reason = match self.await_third_regions(&global, region, target, deadline).await {
                 Ok(()) => {
@@ -65,11 +66,11 @@ impl Replication {
                         completed: known.handover.completed,
                         at_ms: self.node.options.clock.now_ms(),
                     });
-                    match self.node.control.global(&recorded(start, None)).await {
+                    match self.node.control.global(&recorded(start, moved.clone())).await {
                         Ok(Err(Refusal::StaleHandover)) => {
                             format!("traffic is still moving to {region}")
                         }
-                        done => return Ok((new_epoch(admin_result(done)?, epoch), None)),
+                        done => return Ok((new_epoch(admin_result(done)?, epoch), moved)),
                     }
                 }
                 Err(error) => error.to_string(),
@@ -89,7 +90,8 @@ impl Replication {
         tracing::warn!(region, reason, "the target of an evacuation is behind a third region");
         let warning = format!(
             "{target} had not caught up with the other regions, so updates from before the traffic moved to {region} \
-             may be lost: {reason}"
+             may be lost: {reason}{}",
+            moved.map(|it| format!("; {it}")).unwrap_or_default()
         );
         let start = recorded(self.move_command(region, draining, epoch), Some(warning.clone()));
         Ok((new_epoch(admin_result(self.node.control.global(&start).await)?, epoch), Some(warning)))

@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - A proven handover covers these tables too.
+//! - An evacuation has no fence for them, and reports each that it moves.
 //!
 //! Tested by `cluster_tests/regions/homes.rs` of `meridian-node`.
 
@@ -47,6 +48,24 @@ impl Replication {
             }
         }
         ranked.into_iter().map(|(_, _, name)| name).collect()
+    }
+
+    /// A warning about the tables whose requests an evacuation moves from their home to its target.
+    pub(super) fn moved_homes_warning(&self, region: &str, target: &str) -> Option<String> {
+        let global = self.node.control.global_state();
+        let mut moved = Vec::new();
+        for (name, table) in global.tables().iter() {
+            if self.homes(&global, table, region).iter().skip(1).any(|home| *home == target) {
+                moved.push(name.as_str());
+            }
+        }
+        (!moved.is_empty()).then(|| {
+            format!(
+                "the routers of {region} were using a third region for tables that {region} lacks, and move them to \
+                 {target} as in a failover, so their latest updates may be lost: {}. A write region prevents that",
+                moved.join(", ")
+            )
+        })
     }
 
     /// Proves that the home of each table that `region` lacks has the writes of the table's other regions, which the

@@ -27,3 +27,17 @@ async fn a_handover_waits_for_the_home_of_a_table_that_its_target_lacks() {
     assert_eq!(cluster.get(1, "k").await.as_deref(), Some("only in 3"));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_reports_a_table_that_it_moves_between_other_regions() {
+    let cluster = start().await;
+    let replication = &cluster.node(1).replication;
+    for (target, is_moved) in [("region-1", false), ("region-3", true)] {
+        let evacuate = async || replication.evacuate(LACKING, Some(target.to_owned()), false).await;
+        let warnings = answered(evacuate).await.warnings;
+        let is_reported = warnings.iter().any(|it| it.contains("may be lost: t."));
+        assert_eq!(is_reported, is_moved, "{warnings:?}");
+        answered(async || replication.fail_back(LACKING, false).await).await;
+    }
+    cluster.stop().await;
+}
