@@ -109,7 +109,7 @@ class Cluster:
         self.evacuated = None
         if shape.evacuation:
             region, target = shape.evacuation
-            done = self.run("region", "evacuate", region, "--to", target, "--keep-regional")
+            done = self.run("region", "evacuate", region, "--to", target, "--keep-regional", "--force")
             self.evacuated = region if done.returncode == 0 else None
         self.start_routers()
 

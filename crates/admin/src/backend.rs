@@ -331,6 +331,8 @@ pub enum AdminCall {
         abort: bool,
         /// Leaves the tables without a replica in the target in service, instead of refusing.
         keep_regional: bool,
+        /// Proceeds even if tables move between other regions without a proof.
+        force: bool,
     },
     /// Starts or ends a clock offset or a full disk on this node. Only a playground's node accepts this.
     Fault {

@@ -177,8 +177,8 @@ routes! {
     /// Moves a region's traffic away without losing a write, or aborts that.
     evacuate_region(region): POST "/admin/region/{region}/evacuate", EvacuateRequest => Evacuation,
         OPERATE.drill_fenced(), |request| {
-            let EvacuateRequest { target, abort, keep_regional } = request.body()?;
-            AdminCall::RegionEvacuate { region, target, abort, keep_regional }
+            let EvacuateRequest { target, abort, keep_regional, force } = request.body()?;
+            AdminCall::RegionEvacuate { region, target, abort, keep_regional, force }
         };
     /// Marks a region Lost.
     fail_region(region): POST "/admin/region/{region}/fail", FailRequest => RegionFailed,

@@ -13,7 +13,7 @@ use crate::tool_tables::is_application_table;
 use crate::types::{EvacuateRequest, RegionFacts, RegionState, ReplicaState};
 use anyhow::Context;
 use meridian_client::readable::{list, short_list};
-use meridian_control::global::failover;
+use meridian_control::global::failover::{self, Holder};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -31,6 +31,8 @@ pub struct EvacuationPlan {
     pub write_regions: Vec<String>,
     /// The tables that the target lacks. They stay in service in the region, and need `keep_regional`.
     pub kept_tables: Vec<String>,
+    /// The tables whose requests would move between regions without a proof. They need `force`.
+    pub unproven_tables: Vec<String>,
     pub obstacles: Vec<EvacuationObstacle>,
 }
 
@@ -82,6 +84,7 @@ pub fn plan_evacuation(
             plan.check_regions(&world);
             if plan.obstacles.is_empty() {
                 plan.check_tables(&cluster, request);
+                plan.check_homes(&world, request);
             }
         }
         _ => plan.refuse(format!("{region} is out of service already"), see_status()),
@@ -111,6 +114,24 @@ fn default_target<'e>(world: &World<'e>, region: &str) -> Option<&'e RegionFacts
 
 fn is_replicated(table: &Table<'_>, region: &str, target: &str) -> bool {
     table.global_in(region).is_some() && table.is_complete_in(target)
+}
+
+/// The regions among which routers choose for a table, oldest first. Empty if its writes do not depend on a router's region.
+fn holders<'e>(world: &World<'e>, table: &Table<'_>) -> Vec<Holder<'e>> {
+    if table.global.is_none_or(|it| it.is_strong || it.write_region.is_some()) {
+        return Vec::new();
+    }
+    let mut holders = Vec::new();
+    for (number, region) in (0..).zip(world.cluster.regions()) {
+        let is_evacuated = region.state == RegionState::Evacuated;
+        let evacuated_to = region.evacuated_to.as_deref().filter(|_| is_evacuated);
+        let serves = matches!(region.state, RegionState::Active | RegionState::Draining)
+            || evacuated_to.is_some_and(|it| !table.is_complete_in(it));
+        if serves && table.is_complete_in(&region.name) && world.is_up(&region.name) {
+            holders.push(Holder { name: &region.name, number, evacuated_to });
+        }
+    }
+    holders
 }
 
 /// Why the routers would stop sending the requests for a kept table to `region`.
@@ -224,6 +245,37 @@ impl EvacuationPlan {
         );
         self.refuse(format!("{target} has no replica of {names}"), next);
     }
+
+    fn check_homes(&mut self, world: &World<'_>, request: &EvacuateRequest) {
+        let Some(target) = self.target.clone() else { return };
+        if world.cluster.region(&self.region).is_some_and(|it| it.is_witness) {
+            return;
+        }
+        let mut by_writer: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for table in world.cluster.application_tables() {
+            let holders = holders(world, table);
+            if failover::is_unproven_move(&holders, &self.region, &target) {
+                self.unproven_tables.push(table.name.to_owned());
+                let in_service = holders.iter().find(|it| it.evacuated_to.is_none());
+                let writer = in_service.map_or("REGION", |it| it.name);
+                by_writer.entry(writer).or_default().push(table.name);
+            }
+        }
+        if request.force {
+            return;
+        }
+        for (writer, tables) in by_writer {
+            let what = format!(
+                "routers would move {} to another region as in a failover, which can lose updates",
+                short_list(&tables, NAMED_TABLES_MAX)
+            );
+            let next = NextStep::admin(
+                "choose another target with --to, accept that loss with --force, or first set a write region",
+                format!("table move {} --to {writer}", tables.join(",")),
+            );
+            self.refuse(what, next);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -269,6 +321,29 @@ mod tests {
         let mut unlisted = Case::regional("a");
         unlisted.evidence.routers[0].1.regions[0].knows_tables = Some(false);
         assert!(obstacle(&unlisted).unwrap().contains("does not know the tables of a"));
+    }
+
+    #[test]
+    fn a_table_that_would_move_between_other_regions_is_an_obstacle() {
+        let mut case = Case::global("bc");
+        let to = |it: &str| EvacuateRequest { target: Some(it.to_owned()), ..Default::default() };
+        let next = plan(&case, &to("c")).obstacles[0].next.to_string();
+        assert!(next.ends_with("table move t --to b"), "{next}");
+        assert!(plan(&case, &to("b")).obstacles.is_empty());
+        let forced = plan(&case, &EvacuateRequest { force: true, ..to("c") });
+        assert_eq!(forced.unproven_tables, ["t"]);
+        assert!(forced.obstacles.is_empty(), "{forced:?}");
+        case.table().write_region = Some("b".to_owned());
+        assert!(plan(&case, &to("c")).obstacles.is_empty());
+    }
+
+    #[test]
+    fn a_table_that_an_earlier_evacuation_kept_does_not_move_without_a_proof() {
+        // The routers use c, which was evacuated to a. With b as their region, they would use b.
+        let mut case = Case::global("bc");
+        case.shared.regions[2].state = RegionState::Evacuated;
+        case.shared.regions[2].evacuated_to = Some("a".to_owned());
+        assert_eq!(plan(&case, &EvacuateRequest::default()).unproven_tables, ["t"]);
     }
 
     #[test]

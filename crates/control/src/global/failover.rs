@@ -112,6 +112,37 @@ pub fn choose_standby<T>(responding: Vec<T>, is_safe: impl Fn(&T) -> bool) -> Op
     responding.into_iter().min_by_key(|standby| !is_safe(standby))
 }
 
+/// A responding region that serves a global table: it takes traffic, or it kept the table when it was evacuated.
+#[derive(Debug, Clone, Copy)]
+pub struct Holder<'a> {
+    pub name: &'a str,
+    /// Lower for an older region.
+    pub number: u64,
+    /// `None` if the region takes traffic.
+    pub evacuated_to: Option<&'a str>,
+}
+
+/// The holders in the order in which the routers that use `serving` prefer them, as in `routing::homes`.
+pub fn homes<'a>(holders: &[Holder<'a>], serving: &str) -> Vec<&'a str> {
+    let mut ranked = holders.to_vec();
+    ranked.sort_by_key(|it| {
+        (it.name != serving, it.evacuated_to != Some(serving), it.evacuated_to.is_some(), it.number)
+    });
+    ranked.into_iter().map(|it| it.name).collect()
+}
+
+/// Whether an evacuation moves the requests of its routers for a table without a write region in a way that its proof
+/// does not cover. The proof covers only a move from `region` to `target`.
+pub fn is_unproven_move<'a>(holders: &[Holder<'a>], region: &str, target: &'a str) -> bool {
+    let mut evacuated = holders.to_vec();
+    for holder in evacuated.iter_mut().filter(|it| it.name == region) {
+        holder.evacuated_to = Some(target);
+    }
+    let from = homes(holders, region).first().copied();
+    let to = homes(&evacuated, target).first().copied();
+    from != to && (from != Some(region) || to != Some(target))
+}
+
 /// The regions that can replace a table's write region, in order: those that take traffic and have the whole table,
 /// preferring those that are not being drained.
 pub fn successors<'a>(

@@ -26,6 +26,9 @@ pub struct EvacuateArgs {
     /// running.
     #[arg(long)]
     keep_regional: bool,
+    /// Proceed even if tables move between other regions without a proof. Their latest updates may be lost.
+    #[arg(long, conflicts_with = "abort")]
+    force: bool,
     /// Cancel an evacuation that is in progress.
     #[arg(long, conflicts_with_all = ["to", "keep_regional"])]
     abort: bool,
@@ -42,6 +45,7 @@ pub(super) async fn run(args: &EvacuateArgs, globals: &GlobalOptions) -> anyhow:
         target: args.to.clone(),
         abort: false,
         keep_regional: args.keep_regional,
+        force: args.force,
     };
     let plan = plan_evacuation(&cluster.evidence().await?, region, &request)?;
     if args.abort {
@@ -128,6 +132,12 @@ fn plan_page(cluster: &str, plan: &EvacuationPlan) -> Page {
     if !plan.kept_tables.is_empty() {
         let tables = table_names(&plan.kept_tables);
         page.item(&format!("{region} keeps serving {tables}, which {target} lacks."));
+    }
+    if !plan.unproven_tables.is_empty() {
+        page.item(&format!(
+            "The requests for {} move to another region as in a failover. The latest updates may be lost.",
+            table_names(&plan.unproven_tables)
+        ));
     }
     page
 }

@@ -267,8 +267,8 @@ impl AdminBackend for Node {
             AdminCall::RegionEvacuate { region, abort: true, .. } => {
                 self.replication.abort_evacuation(&region).await?.to_json()
             }
-            AdminCall::RegionEvacuate { region, target, abort: false, keep_regional } => {
-                self.replication.evacuate(&region, target, keep_regional).await?.to_json()
+            AdminCall::RegionEvacuate { region, target, abort: false, keep_regional, force } => {
+                self.replication.evacuate(&region, target, keep_regional, force).await?.to_json()
             }
             AdminCall::RegionAdd { region, rebuild } => {
                 self.regions.region_add(&region, rebuild).await?.to_json()

@@ -153,6 +153,7 @@ async fn an_evacuated_region_hands_every_write_over() {
         target: None,
         abort,
         keep_regional: false,
+        force: false,
     };
     let writing = async {
         for n in 0..40 {

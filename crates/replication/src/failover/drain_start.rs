@@ -27,6 +27,30 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Replication {
+    /// Refuses to drain a region while another region that must receive its writes does not respond.
+    pub(super) fn check_regions_respond(
+        &self,
+        global: &GlobalState,
+        region: &str,
+        target: &str,
+    ) -> Result<(), AdminError> {
+        let others = global.regions().iter().filter(|(name, _)| *name != region);
+        let others = others.filter(|(_, known)| !known.is_witness);
+        let active = others.filter(|(name, known)| known.status.is_active() || *name == target);
+        let mut silent =
+            active.map(|(name, _)| name).filter(|name| !self.node.is_region_alive(name));
+        match silent.next() {
+            None => Ok(()),
+            Some(name) if name == target => Err(AdminError::Refused(format!(
+                "no node of {target} responds: name another region with --to, or wait for it"
+            ))),
+            Some(name) => Err(AdminError::Refused(format!(
+                "no node of {name} responds, and {region} would wait for it: mark it Lost first \
+                 with `region fail {name}`"
+            ))),
+        }
+    }
+
     /// Returns the region's new epoch, and a warning if the target may lack writes of a third region.
     pub(super) async fn start_drain(
         &self,
@@ -36,7 +60,7 @@ impl Replication {
         execution: &Execution,
     ) -> Result<(u64, Option<String>), AdminError> {
         let target = work.target.as_str();
-        let moved = self.moved_homes_warning(region, target);
+        let moved = self.describe_unproven_moves(region, target);
         let recorded = |start, warning| {
             let begin = self.begin_command(
                 execution,

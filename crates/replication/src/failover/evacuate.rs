@@ -96,6 +96,7 @@ impl Replication {
         region: &str,
         target: Option<String>,
         keep_regional: bool,
+        force: bool,
     ) -> Result<Evacuation, AdminError> {
         let is_confirmed = self.confirm_global().await;
         let global = self.node.control.global_state();
@@ -139,6 +140,9 @@ impl Replication {
                     )));
                 }
                 if known.status.is_active() && region != target {
+                    if !force {
+                        self.check_homes_stay(region, &target)?;
+                    }
                     moved_tables.extend(
                         self.node.control.global_state().tables_written_in(region, &target),
                     );
@@ -429,30 +433,6 @@ impl Replication {
                  first, or use --to {other}"
             ))),
             None => Ok(target),
-        }
-    }
-
-    /// Refuses to drain a region while another region that must receive its writes does not respond.
-    fn check_regions_respond(
-        &self,
-        global: &GlobalState,
-        region: &str,
-        target: &str,
-    ) -> Result<(), AdminError> {
-        let others = global.regions().iter().filter(|(name, _)| *name != region);
-        let others = others.filter(|(_, known)| !known.is_witness);
-        let active = others.filter(|(name, known)| known.status.is_active() || *name == target);
-        let mut silent =
-            active.map(|(name, _)| name).filter(|name| !self.node.is_region_alive(name));
-        match silent.next() {
-            None => Ok(()),
-            Some(name) if name == target => Err(AdminError::Refused(format!(
-                "no node of {target} responds: name another region with --to, or wait for it"
-            ))),
-            Some(name) => Err(AdminError::Refused(format!(
-                "no node of {name} responds, and {region} would wait for it: mark it Lost first \
-                 with `region fail {name}`"
-            ))),
         }
     }
 

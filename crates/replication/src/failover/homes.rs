@@ -4,7 +4,7 @@
 //! # Invariants
 //!
 //! - A proven handover covers these tables too.
-//! - An evacuation has no fence for them, and reports each that it moves.
+//! - An evacuation has no fence for them, so it moves one only by force, and then reports that.
 //!
 //! Tested by `cluster_tests/regions/homes.rs` of `meridian-node`.
 
@@ -13,7 +13,10 @@ use crate::errors::ProofError;
 use crate::failover::handover_proof::Proof;
 use crate::regions::record;
 use futures_util::future::try_join_all;
+use meridian_admin::backend::AdminError;
+use meridian_admin::tool_tables::is_application_table;
 use meridian_base::TableId;
+use meridian_control::global::failover::{self, Holder};
 use meridian_control::global::{GlobalState, GlobalTable, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::messages::regions::RegionsRequest;
@@ -21,51 +24,58 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 impl Replication {
-    /// The regions that could serve a table for the routers that use `region`, in the order of `routing::homes`. Empty if
-    /// `region` has the table, or if the table's writes do not depend on a router's region.
-    fn homes<'g>(
+    /// The regions among which the routers that use `region` choose for a table. Empty if the table's writes do not depend
+    /// on a router's region.
+    fn holders<'g>(
         &self,
         global: &'g GlobalState,
         table: &GlobalTable,
         region: &str,
-    ) -> Vec<&'g str> {
+    ) -> Vec<Holder<'g>> {
         let has_table = |name: &str| table.status_in(name) == Some(ReplicaStatus::Active);
         let is_witness = global.regions().get(region).is_some_and(|it| it.is_witness);
-        if is_witness
-            || has_table(region)
-            || table.strong.is_some()
-            || table.write_region.region.is_some()
-        {
+        if is_witness || table.strong.is_some() || table.write_region.region.is_some() {
             return Vec::new();
         }
-        let mut ranked = BTreeSet::new();
+        let mut holders = Vec::new();
         for (name, known) in global.regions() {
-            let was_evacuated_here = known.status == RegionStatus::Evacuated
-                && known.handover.evacuated_to.as_deref() == Some(region);
-            let serves = known.takes_traffic() || was_evacuated_here;
+            let is_evacuated = known.status == RegionStatus::Evacuated;
+            let evacuated_to = known.handover.evacuated_to.as_deref().filter(|_| is_evacuated);
+            let serves = known.takes_traffic() || evacuated_to.is_some_and(|it| !has_table(it));
             if serves && has_table(name) && self.node.is_region_alive(name) {
-                ranked.insert((!was_evacuated_here, known.id.number, name.as_str()));
+                let number = u64::from(known.id.number);
+                holders.push(Holder { name: name.as_str(), number, evacuated_to });
             }
         }
-        ranked.into_iter().map(|(_, _, name)| name).collect()
+        holders
     }
 
-    /// A warning about the tables whose requests an evacuation moves from their home to its target.
-    pub(super) fn moved_homes_warning(&self, region: &str, target: &str) -> Option<String> {
+    /// Names the application tables whose requests an evacuation moves without a proof, if there are any.
+    pub(super) fn describe_unproven_moves(&self, region: &str, target: &str) -> Option<String> {
         let global = self.node.control.global_state();
         let mut moved = Vec::new();
         for (name, table) in global.tables().iter() {
-            if self.homes(&global, table, region).iter().skip(1).any(|home| *home == target) {
+            let holders = self.holders(&global, table, region);
+            if is_application_table(name) && failover::is_unproven_move(&holders, region, target) {
                 moved.push(name.as_str());
             }
         }
         (!moved.is_empty()).then(|| {
             format!(
-                "the routers of {region} were using a third region for tables that {region} lacks, and move them to \
-                 {target} as in a failover, so their latest updates may be lost: {}. A write region prevents that",
+                "with the move from {region} to {target}, routers change the region that they use for these tables as \
+                 in a failover, so their latest updates may be lost: {}",
                 moved.join(", ")
             )
         })
+    }
+
+    /// Refuses an evacuation that would move a table without a proof.
+    pub(super) fn check_homes_stay(&self, region: &str, target: &str) -> Result<(), AdminError> {
+        let Some(moves) = self.describe_unproven_moves(region, target) else { return Ok(()) };
+        Err(AdminError::Refused(format!(
+            "{region} cannot be evacuated: {moves}. Give each a write region with `meridian admin table move TABLE \
+             --to REGION`, choose another target with --to, or add --force to accept that loss"
+        )))
     }
 
     /// Proves that the home of each table that `region` lacks has the writes of the table's other regions, which the
@@ -84,7 +94,10 @@ impl Replication {
         }
         let mut moves: BTreeMap<(&str, &str), BTreeSet<TableId>> = BTreeMap::new();
         for table in global.tables().values() {
-            let homes = self.homes(&global, table, region);
+            if table.status_in(region) == Some(ReplicaStatus::Active) {
+                continue;
+            }
+            let homes = failover::homes(&self.holders(&global, table, region), region);
             let [home, sources @ ..] = homes.as_slice() else { continue };
             for source in sources {
                 moves.entry((*home, *source)).or_default().insert(table.table);

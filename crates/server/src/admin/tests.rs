@@ -186,6 +186,7 @@ async fn calls_reach_the_backend() {
                 target: Some("a".to_owned()),
                 abort: false,
                 keep_regional: false,
+                force: false,
             },
         ),
         ("node/drain", json!({"node": 3}), AdminCall::NodeDrain { node: 3 }),

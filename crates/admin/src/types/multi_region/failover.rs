@@ -51,6 +51,9 @@ pub struct EvacuateRequest {
     /// Leave the tables that the target lacks in service, instead of refusing.
     #[serde(default)]
     pub keep_regional: bool,
+    /// Proceed even if tables move between other regions without a proof, which can lose their latest updates.
+    #[serde(default)]
+    pub force: bool,
 }
 
 /// A completed or an aborted evacuation.

@@ -108,6 +108,9 @@ pub enum RegionCommand {
         /// region's nodes must keep running.
         #[arg(long, conflicts_with = "abort")]
         keep_regional: bool,
+        /// Proceed even if tables move between other regions without a proof. Their latest updates may be lost.
+        #[arg(long, conflicts_with = "abort")]
+        force: bool,
         /// Show the target, the tables and the obstacles, and change nothing.
         #[arg(long, conflicts_with = "abort")]
         dry_run: bool,
@@ -137,11 +140,12 @@ pub(in crate::admin) async fn run(
             );
             Ok(response.to_json())
         }
-        RegionCommand::Evacuate { region, to, abort, keep_regional, dry_run } => {
+        RegionCommand::Evacuate { region, to, abort, keep_regional, force, dry_run } => {
             let body = EvacuateRequest {
                 target: to.clone(),
                 abort: *abort,
                 keep_regional: *keep_regional,
+                force: *force,
             };
             if *dry_run {
                 let plan = plan_evacuation(&cluster.evidence().await?, region, &body)?;

@@ -241,6 +241,7 @@ async fn the_table_of_a_restore_test_does_not_block_an_evacuation() {
     };
     let create = async || node.restore_table("scratch", definition(), source.clone()).await;
     change(create, || node.context.control.region_state().tables().len() == 2).await;
-    answered(async || cluster.node(1).replication.evacuate("region-2", None, false).await).await;
+    answered(async || cluster.node(1).replication.evacuate("region-2", None, false, false).await)
+        .await;
     cluster.stop().await;
 }

@@ -124,7 +124,11 @@ async fn status_change(cluster: &Cluster, kind: Kind) {
     cluster.put(2, "late", "x").await;
     let command = async || match kind {
         Kind::Failback => node.replication.fail_back(SUBJECT, false).await.map(drop),
-        _ => node.replication.evacuate(SUBJECT, Some("region-1".to_owned()), false).await.map(drop),
+        _ => node
+            .replication
+            .evacuate(SUBJECT, Some("region-1".to_owned()), false, false)
+            .await
+            .map(drop),
     };
     let has_begun = AtomicBool::new(false);
     let executor = async {

@@ -139,7 +139,13 @@ impl Stepped {
 
 fn evacuate(abort: bool) -> AdminCall {
     let target = (!abort).then(|| "region-2".to_owned());
-    AdminCall::RegionEvacuate { region: "region-1".into(), target, abort, keep_regional: false }
+    AdminCall::RegionEvacuate {
+        region: "region-1".into(),
+        target,
+        abort,
+        keep_regional: false,
+        force: false,
+    }
 }
 
 const PARKED: &str = "their versions are ahead of its clock";

@@ -58,7 +58,7 @@ async fn operations_that_would_wait_for_a_pause_are_refused() {
     node.faults.set_network_faults(&[region_fault(tables, 2)]);
     let is_refused = |error: String| error.contains("f1") && error.contains("admin fault stop");
     for region in ["region-1", "region-2"] {
-        let error = node.replication.evacuate(region, None, false).await.unwrap_err();
+        let error = node.replication.evacuate(region, None, false, false).await.unwrap_err();
         assert!(is_refused(error.to_string()), "{error}");
         let error = node
             .call(AdminCall::RegionRestore { region: region.into(), force: false })

@@ -66,6 +66,7 @@ async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     eventually("the region is evacuated", async || {
         fleet.node(1).call(evacuate.clone()).await.is_ok() || status() == RegionStatus::Evacuated

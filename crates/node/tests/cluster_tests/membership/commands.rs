@@ -90,6 +90,7 @@ async fn regions_are_left_only_where_others_can_serve() {
             target: target.clone(),
             abort: false,
             keep_regional: false,
+            force: false,
         };
         let refused = cluster.node(1).call(evacuate).await;
         assert!(matches!(refused, Err(AdminError::Refused(_))), "{target:?} {refused:?}");
@@ -113,6 +114,7 @@ async fn a_refused_evacuation_names_a_table_that_only_the_other_region_knows() {
             target: None,
             abort: false,
             keep_regional: false,
+            force: false,
         };
         let refused = cluster.node(2).call(evacuate).await;
         matches!(refused, Err(AdminError::Refused(why)) if why.contains("replica in region-2: t;"))

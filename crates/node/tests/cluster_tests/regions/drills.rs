@@ -61,7 +61,7 @@ pub(super) async fn begin_evacuation_drill(node: &Node) {
 }
 
 async fn evacuate(node: &Node) {
-    answered(async || node.replication.evacuate(REGION, None, false).await).await;
+    answered(async || node.replication.evacuate(REGION, None, false, false).await).await;
 }
 
 /// Cancels an operation, which may no longer be listed after an attempt with an unknown outcome.

@@ -45,13 +45,19 @@ fn record(cluster: &Cluster) -> RegionRecord {
 }
 
 fn evacuate(abort: bool, keep_regional: bool) -> AdminCall {
-    AdminCall::RegionEvacuate { region: TARGET.into(), target: None, abort, keep_regional }
+    AdminCall::RegionEvacuate {
+        region: TARGET.into(),
+        target: None,
+        abort,
+        keep_regional,
+        force: false,
+    }
 }
 
 fn evacuate_second(target: Option<&str>) -> AdminCall {
     let region = "region-2".into();
     let target = target.map(Into::into);
-    AdminCall::RegionEvacuate { region, target, abort: false, keep_regional: false }
+    AdminCall::RegionEvacuate { region, target, abort: false, keep_regional: false, force: false }
 }
 
 /// Also reports that a router has left the region, without which the failback of an Active one changes nothing.
@@ -242,6 +248,7 @@ async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
                 target,
                 abort: false,
                 keep_regional: false,
+                force: false,
             })
             .await;
             let has_arrived = balance(&cluster, 3, TABLES[0], "a").await == written;

@@ -29,14 +29,22 @@ async fn a_handover_waits_for_the_home_of_a_table_that_its_target_lacks() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_evacuation_reports_a_table_that_it_moves_between_other_regions() {
+async fn an_evacuation_moves_a_table_between_other_regions_only_by_force() {
     let cluster = start().await;
     let replication = &cluster.node(1).replication;
-    for (target, is_moved) in [("region-1", false), ("region-3", true)] {
-        let evacuate = async || replication.evacuate(LACKING, Some(target.to_owned()), false).await;
-        let warnings = answered(evacuate).await.warnings;
-        let is_reported = warnings.iter().any(|it| it.contains("may be lost: t."));
-        assert_eq!(is_reported, is_moved, "{warnings:?}");
+    let evacuate = async |target: &str, force: bool| {
+        replication.evacuate(LACKING, Some(target.to_owned()), false, force).await
+    };
+    let names_table = |text: &str| text.contains("may be lost: t");
+    eventually("it is refused", async || {
+        names_table(&evacuate("region-3", false).await.unwrap_err().to_string())
+    })
+    .await;
+    assert!(cluster.node(1).context.control.global_state().regions()[LACKING].status.is_active());
+    for (target, force) in [("region-1", false), ("region-3", true)] {
+        let evacuation = answered(async || evacuate(target, force).await).await;
+        let is_reported = evacuation.loss_warnings().iter().any(|it| names_table(it.as_str()));
+        assert_eq!(is_reported, force, "{evacuation:?}");
         answered(async || replication.fail_back(LACKING, false).await).await;
     }
     cluster.stop().await;

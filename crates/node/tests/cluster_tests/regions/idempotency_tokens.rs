@@ -86,6 +86,7 @@ async fn a_retry_after_an_evacuation_or_a_failback_changes_nothing() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     answered(async || cluster.node(2).call(evacuate()).await).await;
     for request in &requests {

@@ -17,7 +17,8 @@ const TABLE: &str = TABLES[0];
 
 async fn evacuate(cluster: &Cluster) -> Evacuation {
     let replication = &cluster.node(2).replication;
-    answered(async || replication.evacuate("region-1", Some("region-2".into()), true).await).await
+    answered(async || replication.evacuate("region-1", Some("region-2".into()), true, false).await)
+        .await
 }
 
 async fn remove_second_replica(cluster: &Cluster) {

@@ -23,7 +23,8 @@ async fn start(level: FeatureLevel, auto_fail_ms: Option<u64>) -> Cluster {
 }
 
 async fn evacuate(cluster: &Cluster) {
-    answered(async || cluster.node(1).replication.evacuate(STANDBY, None, false).await).await;
+    answered(async || cluster.node(1).replication.evacuate(STANDBY, None, false, false).await)
+        .await;
     cluster.put(2, "k", "before").await;
     cluster.shows(1, "k", "before").await;
     // One item proves nothing about the other partitions, which announce their progress by themselves.

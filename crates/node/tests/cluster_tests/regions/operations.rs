@@ -56,12 +56,13 @@ async fn an_evacuation_outlives_its_executor_and_is_reported_again() {
     let executor = cluster.nodes.pop().unwrap();
     let node = cluster.node(2);
     interrupt(&executor, Kind::Evacuate, async || {
-        executor.replication.evacuate(REGION, None, false).await
+        executor.replication.evacuate(REGION, None, false, false).await
     })
     .await;
     executor.stop().await;
     await_state(node, "evacuate/region-1", OperationState::Completed).await;
-    let again = answered(async || node.replication.evacuate(REGION, None, false).await).await;
+    let again =
+        answered(async || node.replication.evacuate(REGION, None, false, false).await).await;
     assert_eq!((again.state, again.epoch), (RegionState::Evacuated, 3));
     assert!(matches!(
         cancel_operation(node, "evacuate/region-1").await,

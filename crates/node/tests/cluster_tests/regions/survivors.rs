@@ -320,6 +320,7 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     eventually("the evacuation is refused", async || {
         let why = cluster.node(2).call(evacuate()).await.unwrap_err();

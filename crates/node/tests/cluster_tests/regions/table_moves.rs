@@ -200,7 +200,7 @@ async fn an_evacuated_or_lost_region_gives_up_its_tables() {
     move_to(&cluster, Some(1)).await;
     let replication = &cluster.node(2).replication;
     let evacuation = async {
-        answered(async || replication.evacuate("region-1", None, false).await).await;
+        answered(async || replication.evacuate("region-1", None, false, false).await).await;
         assert!(matches!(attempt(&cluster, Some(1)).await, Err(AdminError::Refused(_))));
         answered(async || replication.fail_back("region-1", false).await).await;
     };
@@ -223,7 +223,7 @@ async fn displaced_tables_are_reported_until_they_return_or_their_write_region_i
         async || answered(async || replication.fail_back("region-1", false).await).await;
     move_to(&cluster, Some(1)).await;
 
-    answered(async || replication.evacuate("region-1", None, false).await).await;
+    answered(async || replication.evacuate("region-1", None, false, false).await).await;
     assert!(findings().await[0].is_null(), "the table cannot return yet");
     assert_eq!(fail_back().await.displaced_tables, [TABLE]);
     assert_eq!(findings().await[0]["kind"], "DisplacedWriteRegion");
@@ -247,7 +247,7 @@ async fn below_level_5_a_failback_names_the_tables_that_may_be_displaced() {
     let cluster = start(FeatureLevel(4), 2, 2, &[TABLE]).await;
     let replication = &cluster.node(2).replication;
     move_to(&cluster, Some(1)).await;
-    answered(async || replication.evacuate("region-1", None, false).await).await;
+    answered(async || replication.evacuate("region-1", None, false, false).await).await;
     let failback = answered(async || replication.fail_back("region-1", false).await).await;
     let command = format!("table move {TABLE} --to region-1");
     assert!(failback.warnings.iter().any(|it| it.contains(&command)), "{failback:?}");

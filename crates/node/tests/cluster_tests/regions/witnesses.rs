@@ -42,7 +42,8 @@ async fn a_witness_gets_no_tables_and_no_traffic() {
         matches!(added, Err(ChangeError::Global(Refusal::Witness { .. })))
     })
     .await;
-    let evacuated = witness.replication.evacuate("region-1", Some(WITNESS.to_owned()), true).await;
+    let evacuated =
+        witness.replication.evacuate("region-1", Some(WITNESS.to_owned()), true, false).await;
     assert!(evacuated.unwrap_err().to_string().contains("is a witness"));
 
     answered(async || witness.regions.set_role(WITNESS, false).await).await;
@@ -63,7 +64,7 @@ async fn an_undeclared_witness_is_not_the_default_target_of_an_evacuation() {
     let cluster = start(FeatureLevel(4)).await;
     assert!(refusal(&cluster, WITNESS).await.contains("upgrade finalize"));
     let node = cluster.node(3);
-    answered(async || node.replication.evacuate("region-1", None, false).await).await;
+    answered(async || node.replication.evacuate("region-1", None, false, false).await).await;
     let global = node.context.control.global_state();
     assert_eq!(global.regions()["region-1"].handover.evacuated_to.as_deref(), Some("region-3"));
     cluster.stop().await;

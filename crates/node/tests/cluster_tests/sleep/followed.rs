@@ -271,6 +271,7 @@ async fn a_region_that_sleeps_is_evacuated_and_returns() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     let answer = cluster.node(2).call(evacuate).await.unwrap();
     assert_eq!(list(&answer, "proof").len(), 2, "{answer}");
@@ -306,6 +307,7 @@ async fn more_sleeping_partitions_than_the_window_holds_are_frozen_and_thawed() 
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     let answer = cluster.node(2).call(evacuate).await.unwrap();
     println!("evacuated in {} ms", answer["took_ms"]);

@@ -58,6 +58,7 @@ async fn children_replicate_only_after_their_ancestors() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     answered(async || there.call(evacuate.clone()).await).await;
     assert_eq!(cluster.get(2, "k0").await, None);

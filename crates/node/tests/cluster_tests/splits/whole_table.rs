@@ -90,7 +90,7 @@ async fn an_evacuation_fails_a_table_split_and_prevents_the_next() {
     let node = cluster.node(1);
     suspend_planner(node, true);
     send(node, None, false).await;
-    answered(async || node.replication.evacuate("region-1", None, false).await).await;
+    answered(async || node.replication.evacuate("region-1", None, false, false).await).await;
     suspend_planner(node, false);
     let failure =
         answered(async || send(node, Some(1), false).await.failure.ok_or("no failure")).await;

@@ -70,6 +70,7 @@ async fn a_region_is_evacuated_removed_and_rebuilt() {
             target: None,
             abort: false,
             keep_regional: false,
+            force: false,
         },
     )
     .await;

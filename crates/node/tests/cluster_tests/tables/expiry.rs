@@ -127,6 +127,7 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
         target: None,
         abort: false,
         keep_regional: false,
+        force: false,
     };
     for call in [fail, evacuate] {
         let cluster = Cluster::global_table(2).await;

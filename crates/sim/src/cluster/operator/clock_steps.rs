@@ -138,6 +138,7 @@ async fn check_evacuation(world: &Arc<World>, away: usize) {
         target: Some(REGIONS[home].to_owned()),
         abort: false,
         keep_regional: true,
+        force: true,
     };
     while let Err(reason) = operator.call(|host| host.site.region != away, evacuate.clone()).await {
         if unplanned_failovers(world) != failovers {

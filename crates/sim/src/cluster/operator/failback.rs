@@ -33,6 +33,7 @@ pub async fn abort(operator: &mut Session, region: usize) -> Result<(), Failure>
         target: None,
         abort: true,
         keep_regional: false,
+        force: false,
     };
     operator.call(|_| true, call).await?;
     operator.world.journal.count(Event::EvacuationAborted);

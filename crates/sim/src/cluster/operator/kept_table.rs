@@ -38,6 +38,7 @@ pub async fn run(operator: &mut Session, region: usize) {
         target: Some(REGIONS[home].to_owned()),
         abort: false,
         keep_regional: true,
+        force: true,
     };
     let is_evacuated =
         operator.call(|host| host.site.region != region, evacuate.clone()).await.is_ok();

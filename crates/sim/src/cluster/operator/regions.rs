@@ -123,6 +123,7 @@ async fn evacuate(operator: &mut Session, region: usize, items: Option<TableId>)
         target,
         abort: false,
         keep_regional: false,
+        force: true,
     };
     if operator.call(|host| host.site.region != region, call).await.is_ok() {
         world.journal.count(Event::RegionEvacuated);

@@ -145,6 +145,7 @@ async fn stop_region(operator: &mut Session, guest: &Host) {
         target: Some(REGIONS[world.plan.home].to_owned()),
         abort: false,
         keep_regional: false,
+        force: true,
     };
     while let Err(reason) = operator.call(|host| host.id != guest.id, call.clone()).await {
         operator.wait(reason).await;
