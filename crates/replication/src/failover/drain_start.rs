@@ -134,10 +134,11 @@ impl Replication {
                 region: region.to_owned(),
             });
         }
-        if global.regions()[region].handover.completed.is_none() {
-            return Ok(());
-        }
         let mut sources = global.handover_sources(target);
+        if global.regions()[region].handover.completed.is_none() {
+            // Without a handover, the region's clients can have come only by a failover.
+            sources.retain(|name| name == region || self.node.notices.has_notice_in_force(name));
+        }
         let mut lost = global.regions().iter().filter(|(_, it)| it.status == RegionStatus::Lost);
         // The evacuated region may be degraded, so the proof includes it only if it relays the writes of a Lost region.
         if lost.all(|(name, _)| global.tables_of(name).next().is_none()) {

@@ -88,6 +88,30 @@ async fn survivors_have_what_either_had_of_a_lost_region() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_after_a_failover_waits_for_the_writes_of_the_lost_region() {
+    let cluster = Cluster::global_table(3).await;
+    cluster.node(1).faults.set_network_faults(&[pause_replication(3)]);
+    cluster.put(1, "k", "only in 2").await;
+    cluster.shows(2, "k", "only in 2").await;
+    // The relay is paused too. The pause is unknown to node 3, which therefore starts the evacuation.
+    cluster.node(2).faults.set_network_faults(&[pause_replication(3)]);
+    fail_reachable(&cluster, 1).await;
+    let node = cluster.node(3);
+    let status =
+        |region: &str| node.context.control.global_state().regions()[region].status.clone();
+    eventually("it is Lost", async || status("region-1") == RegionStatus::Lost).await;
+    let evacuate = async || node.replication.evacuate("region-2", None, false, false).await;
+    let repair = async {
+        eventually("the drain has begun", async || !status("region-2").is_active()).await;
+        cluster.node(2).faults.set_network_faults(&[]);
+    };
+    let (evacuation, ()) = tokio::join!(answered(evacuate), repair);
+    let is_reported = evacuation.loss_warnings().iter().any(|it| it.contains("had not caught up"));
+    assert!(is_reported, "{evacuation:?}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_is_not_removed_while_a_second_lost_region_lacks_its_writes() {
     let cluster = Cluster::global_table(3).await;
     let node = cluster.node(2);
