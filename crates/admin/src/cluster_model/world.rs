@@ -124,7 +124,22 @@ impl<'e> World<'e> {
                 && table.is_complete_in(standby)
         });
         let is_current = shared.all(|table| failover::is_current(table.lag_ms(failed, standby)));
+        let is_current = is_current && !self.may_have_missed_evacuation(standby);
         StandbyCondition { is_current, is_lost: self.is_lost(standby) }.is_safe()
+    }
+
+    /// Whether the standby has not received a table from an Evacuated region that is now silent.
+    fn may_have_missed_evacuation(&self, standby: &str) -> bool {
+        let evacuated =
+            self.cluster.regions().iter().filter(|it| it.state == RegionState::Evacuated);
+        evacuated.filter(|it| self.is_silent(&it.name)).any(|other| {
+            self.cluster.tables.values().any(|table| {
+                table.global.is_some_and(|global| !global.is_strong)
+                    && table.is_complete_in(&other.name)
+                    && table.is_complete_in(standby)
+                    && table.lag_ms(&other.name, standby).is_none()
+            })
+        })
     }
 
     /// Whether there is a standby that is Lost, or is not known to be current.

@@ -35,10 +35,12 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Standby {
     pub name: String,
     pub is_lost: bool,
-    /// Whether it was receiving the failed region's changes until that failed.
+    /// Whether it was receiving the failed region's changes until that failed, and has those of earlier evacuations.
     pub is_current: bool,
     /// The table that is furthest behind. `None` if the regions share no asynchronously replicated table.
     oldest: Option<TableProgress>,
+    /// A silent region that was evacuated while the standby was out of service, and whose writes it may lack.
+    missed: Option<String>,
 }
 
 #[derive(Debug)]
@@ -54,8 +56,17 @@ impl Standby {
         StandbyCondition { is_current: self.is_current, is_lost: self.is_lost }.is_safe()
     }
 
-    /// A sentence about the writes of `failed` that the standby may lack.
+    /// A sentence about the writes that the standby may lack.
     pub fn missing_writes(&self, failed: &str) -> Option<String> {
+        let name = &self.name;
+        let missed = self.missed.as_ref().map(|other| {
+            format!("{name} may lack writes of the evacuated region {other} until the nodes of {other} are started")
+        });
+        let parts = Vec::from_iter(missed.into_iter().chain(self.writes_missing_since(failed)));
+        (!parts.is_empty()).then(|| parts.join("; "))
+    }
+
+    fn writes_missing_since(&self, failed: &str) -> Option<String> {
         let TableProgress { table, closed_ms } = self.oldest.as_ref()?;
         let name = &self.name;
         Some(match closed_ms {
@@ -88,11 +99,14 @@ impl Replication {
             let oldest = oldest_table(global, &status, name, failed, now_ms, |_| true);
             let lag_ms =
                 |table: &TableProgress| table.closed_ms.map(|ms| heard_ms.saturating_sub(ms));
+            let missed = self.missed_evacuation(global, &status, name);
             let standby = Standby {
                 name: name.clone(),
                 is_lost: record.status == RegionStatus::Lost,
-                is_current: oldest.as_ref().is_none_or(|it| is_current(lag_ms(it))),
+                is_current: missed.is_none()
+                    && oldest.as_ref().is_none_or(|it| is_current(lag_ms(it))),
                 oldest,
+                missed,
             };
             let is_safe = standby.is_safe();
             responding.push(standby);
@@ -102,6 +116,30 @@ impl Replication {
             }
         }
         choose_standby(responding, Standby::is_safe)
+    }
+
+    /// A silent Evacuated region whose last writes the standby cannot show. The proof of that evacuation did not cover
+    /// the standby, and no region relays those writes.
+    fn missed_evacuation(
+        &self,
+        global: &GlobalState,
+        status: &RegionReplicationStatus,
+        standby: &str,
+    ) -> Option<String> {
+        let now_ms = self.node.options.clock.now_ms();
+        for name in &global.regions().get(standby)?.handover.missed_evacuations {
+            let Some(known) = global.regions().get(name) else { continue };
+            if known.status != RegionStatus::Evacuated || self.node.is_region_alive(name) {
+                continue;
+            }
+            let Some(oldest) = oldest_table(global, status, standby, name, now_ms, |_| true) else {
+                continue;
+            };
+            if !is_current(oldest.closed_ms.map(|ms| known.since_ms.saturating_sub(ms))) {
+                return Some(name.clone());
+            }
+        }
+        None
     }
 
     /// When a silent region last responded. If this node has had no contact with the region since it started, the region

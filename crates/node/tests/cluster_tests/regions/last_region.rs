@@ -123,6 +123,30 @@ async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_missed_the_writes_of_a_later_evacuation_is_not_current() {
+    let cluster = start(FeatureLevel::LATEST, None).await;
+    let node = cluster.node(1);
+    cluster.add_replica(3).await;
+    let evacuate = async |region: &str| {
+        node.replication.evacuate(region, Some(SERVING.to_owned()), false, false).await
+    };
+    answered(async || evacuate(STANDBY).await).await;
+    cluster.node(3).faults.set_network_faults(&[pause_replication(1)]);
+    cluster.put(3, "k", "missed").await;
+    tokio::time::sleep(Duration::from_millis(STANDBY_LAG_MS_MAX + 3_000)).await;
+    answered(async || evacuate("region-3").await).await;
+    cluster.node(3).stop().await;
+    eventually("the standby is not current", async || {
+        let global = node.context.control.global_state();
+        let standby = node.replication.find_standby(&global, SERVING, node.now_ms()).await;
+        let missing = standby.filter(|it| !it.is_current).and_then(|it| it.missing_writes(SERVING));
+        missing.is_some_and(|it| it.contains("the evacuated region region-3"))
+    })
+    .await;
+    cluster.stop().await;
+}
+
 /// Marks the serving region Lost without a reactivation, as happens when region 3 has another of its tables.
 async fn lose_serving_region(cluster: &Cluster) {
     let replication = &cluster.node(1).replication;
