@@ -110,6 +110,29 @@ fn a_region_joins_without_replicas_and_is_not_replicated_to() {
 }
 
 #[test]
+fn a_table_needs_its_keeper_and_both_of_two_remaining_regions() {
+    let needed =
+        |joiner: &Joiner| REGIONS.map(|region| joiner.global.state.needs_voters_of(ORDERS, region));
+    let joined = || {
+        let mut joiner = Joiner::new();
+        for region in REGIONS {
+            joiner.global.done(command(StrongChange::Joined { region: region.to_owned() }));
+        }
+        joiner
+    };
+    let mut reverting = joined();
+    assert_eq!(needed(&reverting), [false, false, false]);
+    reverting.global.done(command(ending(0)));
+    assert_eq!(needed(&reverting), [true, false, false]);
+
+    let mut reduced = joined();
+    reduced.remove(2);
+    assert_eq!(needed(&reduced), [true, true, false]);
+    reduced.global.done(command(ending(0)));
+    assert_eq!(needed(&reduced), [true, true, false]);
+}
+
+#[test]
 fn a_catalog_restores_what_a_replaced_global_group_has_forgotten() {
     let mut joiner = Joiner::new();
     let regional = region::Command::SetGlobal { table: ORDERS, global: None }

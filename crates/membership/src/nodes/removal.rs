@@ -142,6 +142,7 @@ impl Membership {
     /// Refuses to remove a node that a partition needs for its majority. A group changes its voters only with a
     /// majority of the old ones, so it could never replace such a node.
     fn check_majorities_without(&self, node: NodeId) -> Result<(), AdminError> {
+        let global = self.node.control.global_state();
         let state = self.node.control.region_state();
         let remains = |voter: &&NodeId| {
             **voter != node && state.nodes().get(*voter).is_some_and(|it| !it.state.is_removed())
@@ -154,7 +155,10 @@ impl Membership {
             let voters = &record.replicas.voters;
             let is_needed =
                 voters.contains(&node) && voters.iter().filter(remains).count() * 2 <= voters.len();
-            if is_local && is_needed && !state.is_disposable(table) {
+            // One that has only two regions needs a voter in each.
+            let is_last = voters.iter().filter(remains).count() == 0
+                && global.needs_voters_of(table.id, state.name());
+            if (is_local || is_last) && is_needed && !state.is_disposable(table) {
                 return Err(AdminError::Refused(format!(
                     "node {node} does not respond, and partition {} of table {} has no majority in this region \
                      without it: start the node and repeat the command. If its data is lost, see \

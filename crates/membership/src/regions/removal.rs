@@ -4,6 +4,7 @@
 //!
 //! - A region is removed only once the remaining regions all have every change that any of them
 //!   received from it, unless the operator forces the removal.
+//! - A region without which a strong table may never have a majority again is removed only by force.
 //!
 //! Tested by `cluster_tests/regions/region_members.rs` of `meridian-node`.
 
@@ -91,6 +92,9 @@ impl RegionOperations {
                  and mark it Lost with `region fail {region}`",
                 known.status.name()
             )));
+        }
+        if !force {
+            check_strong_tables(global, region)?;
         }
         if !force && self.node.is_region_alive(region) {
             return Err(AdminError::Refused(format!(
@@ -239,6 +243,23 @@ impl RegionOperations {
             result => admin_result(result).map(drop),
         }
     }
+}
+
+/// A group changes its voters only with a majority of the old ones, so it could never replace a region that it needs.
+fn check_strong_tables(global: &GlobalState, region: &str) -> Result<(), AdminError> {
+    let needing =
+        global.strong_tables().filter(|(_, table, _)| global.needs_voters_of(table.table, region));
+    let names = Vec::from_iter(needing.map(|(name, _, _)| name.as_str()));
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(AdminError::Refused(format!(
+        "these strong tables do not have all three of their regions, and may never accept a write again without \
+         {region}: {}. Start its nodes and run `region failback {region}`. Then let the tables gain their third \
+         region, or move them to another with `table revert`. If the data of {region} is lost, wait until `admin \
+         regions` shows that the survivors are equal, and run `region remove {region} --force`",
+        names.join(", ")
+    )))
 }
 
 fn removal_stopped_error(region: &str, effect: &str) -> AdminError {

@@ -95,6 +95,27 @@ impl GlobalState {
         self.tables.by_id(id).filter(|table| table.strong.is_some())
     }
 
+    /// Whether a table is strong and may have no majority without the voters of a region, so that their removal could
+    /// stop it permanently.
+    pub fn needs_voters_of(&self, id: TableId, region: &str) -> bool {
+        let Some(table) = self.strong_table(id) else { return false };
+        let Some(strong) = &table.strong else { return false };
+        let Some(own) = table.status_in(region) else { return false };
+        let snapshot = table.snapshot();
+        let mut others = snapshot.statuses().filter(|(other, _)| *other != region);
+        match &strong.phase {
+            Phase::Shared => {
+                let has_voters =
+                    own == ReplicaStatus::Active || strong.is_converting && strong.home == region;
+                has_voters && others.any(|(_, status)| status != ReplicaStatus::Active)
+            }
+            Phase::Ending { keeper } => {
+                keeper == region || others.any(|(other, _)| self.nodes_of(other).next().is_none())
+            }
+            Phase::Ended { .. } | Phase::Abandoned => false,
+        }
+    }
+
     /// The voters that a region should have in each partition of a strong table.
     pub fn voters_wanted(&self, table: &GlobalSnapshot, region: &str) -> usize {
         let nodes = |region| self.nodes_of(region).count();

@@ -78,8 +78,8 @@ pub enum RegionCommand {
     Remove {
         /// Name of the region.
         region: String,
-        /// Proceed even if it responds, or if the other regions are not known to have received the
-        /// same changes from it.
+        /// Proceed even if it responds, if a strong table needs it, or if the other regions are not
+        /// known to have received the same changes from it.
         #[arg(long)]
         force: bool,
     },

@@ -3,8 +3,8 @@
 use super::changes::begin_conversion;
 use super::conversion::undo;
 use super::{
-    admin, await_joined, await_voters, convert, fail, is_led_from, isolate, leaders, region, start,
-    three_replicas,
+    admin, await_joined, await_voters, convert, fail, is_led_from, isolate, leaders, refusal,
+    region, start, three_replicas,
 };
 use crate::cluster_tests::harness::fleet::Fleet;
 use crate::cluster_tests::harness::testing::{
@@ -159,6 +159,33 @@ async fn abandon(node: &Node) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_of_one_of_two_remaining_regions_is_not_removed() {
+    let _permit = super::admit_large_cluster().await;
+    let mut cluster = start(&[1, 1, 1, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    cluster.nodes.pop().unwrap().stop().await;
+    fail(cluster.node(1), 3).await;
+    admin(cluster.node(1), AdminCall::RegionRemove { region: region(3), force: true }).await;
+    await_voters(&cluster.nodes, [1, 1, 0]).await;
+    let table = cluster.node(1).table("t").unwrap();
+    eventually("every node knows that the table needs region 1", async || {
+        let mut states = cluster.nodes.iter().map(|node| node.context.control.global_state());
+        states.all(|global| global.needs_voters_of(table.id, "region-1"))
+    })
+    .await;
+
+    let state = cluster.node(1).context.control.region_state();
+    let voter = state.partitions().get(&table.partitions[0]).unwrap().replicas.voters[0];
+    let position = cluster.nodes.iter().position(|node| node.context.id() == voter).unwrap();
+    cluster.nodes.remove(position).stop().await;
+    let other = cluster.node(1);
+    eventually("it is silent", async || !other.context.is_alive(voter)).await;
+    let remove = AdminCall::NodeRemove { node: voter.0, force: false };
+    assert!(refusal(other, remove).await.contains("of table t has no majority"));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_can_be_deleted() {
     let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
@@ -184,6 +211,8 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
         node.stop().await;
     }
     fail(&survivor, 2).await;
+    let remove = AdminCall::RegionRemove { region: region(2), force: false };
+    assert!(refusal(&survivor, remove).await.contains("again without region-2: t."));
     admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
     eventually("a voter refuses a reversal", async || {
         for node in &cluster.nodes {

@@ -10,7 +10,7 @@ mod splits;
 mod transactions;
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually, region_fault};
-use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::Backend;
 use meridian_node::Node;
@@ -115,6 +115,15 @@ fn isolate(cluster: &Cluster, region: Option<u64>) {
 
 async fn admin(node: &Node, call: AdminCall) -> Value {
     answered(async || node.call(call.clone()).await).await
+}
+
+/// The reason for which a call is refused.
+async fn refusal(node: &Node, call: AdminCall) -> String {
+    answered(async || match node.call(call.clone()).await {
+        Err(AdminError::Refused(reason)) => Ok(reason),
+        other => Err(other),
+    })
+    .await
 }
 
 async fn fail(node: &Node, lost: u64) {
