@@ -6,7 +6,8 @@
 //! - A planner asks only for members in its own region. The leader merges its request with the current voters.
 //! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
 //! - A region that is leaving the group can remove members, but not add any.
-//! - While all three regions have nodes, a group with a single voter gains two more voters in one change.
+//! - While all three regions have nodes, a group with a single voter gains two more voters in one change. A region keeps
+//!   its majority until both others have a voter, so that the group survives the loss of either.
 
 use crate::errors::MemberError;
 use crate::planner::promotion::change_partition_voters;
@@ -41,6 +42,13 @@ pub fn voter_counts_by_region<'g>(
 
 fn region_with_majority<'g>(global: &'g GlobalState, voters: &BTreeSet<NodeId>) -> Option<&'g str> {
     majority_region(&voter_counts_by_region(global, voters)).copied()
+}
+
+/// Whether a change makes a group that depended on one region depend on two.
+fn begins_tie(global: &GlobalState, before: &BTreeSet<NodeId>, after: &BTreeSet<NodeId>) -> bool {
+    region_with_majority(global, before).is_some()
+        && region_with_majority(global, after).is_none()
+        && voter_counts_by_region(global, after).len() == 2
 }
 
 /// Whether a member can take part in a quorum. A node that has lost its log responds, but opens no group.
@@ -113,9 +121,8 @@ pub(crate) async fn change_region_members(
     let is_shared = state.strong_of(id).is_some_and(|strong| strong.phase == Phase::Shared);
     let keeper = state.strong_of(id).and_then(|strong| strong.phase.keeper());
     let table = state.partitions().get(&id).and_then(|record| state.table_by_id(record.table));
-    let has_all_regions = table.and_then(|table| table.global.as_ref()).is_some_and(|shared| {
-        shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
-    });
+    let shared = table.and_then(|table| table.global.as_ref());
+    let has_all_regions = shared.is_some_and(|shared| global.has_all_regions(shared));
     let merge = |before: &BTreeSet<NodeId>| {
         let wanted = wanted.iter().copied().map(NodeId).collect();
         rt::planted!(StrongVotersReplaced, return Ok(wanted));
@@ -129,6 +136,11 @@ pub(crate) async fn change_region_members(
             // The loss of either of two voters' disks would stop the group.
             let third = ready_learner(node, group, |member| !after.contains(member));
             after.insert(third.ok_or(MemberError::NoThirdVoter)?);
+        }
+        // A node that cannot vote may be waiting for its removal in order to rejoin.
+        let is_repair = before.difference(&after).any(|member| !can_vote(node, *member));
+        if is_shared && has_all_regions && !is_repair && begins_tie(&global, before, &after) {
+            return Err(MemberError::NoThirdVoter);
         }
         // During a reversal, only the region that keeps the table may gain the majority.
         let favors_other = !is_admitted && region_with_majority(&global, &after) != keeper;

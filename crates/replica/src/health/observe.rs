@@ -318,11 +318,14 @@ fn restrict_to_region(node: &NodeContext, id: PartitionId, observed: &mut Observ
         return;
     };
     let is_local = |member: &NodeId| state.nodes().contains_key(member);
-    let foreign_voters = observed.voters().into_iter().filter(|voter| !is_local(voter)).collect();
+    let foreign_voters: BTreeSet<NodeId> =
+        observed.voters().into_iter().filter(|voter| !is_local(voter)).collect();
     observed.configs.iter_mut().for_each(|voters| voters.retain(is_local));
     observed.learners.retain(is_local);
+    let global = node.control.global_state();
+    let own = observed.voters().len();
     let voters_wanted = match strong.admits(state.name()) {
-        true => node.control.global_state().voters_wanted(snapshot, state.name()),
+        true => global.voters_wanted_beside(snapshot, state.name(), own, &foreign_voters),
         false => 0,
     };
     observed.span = Some(Span { foreign_voters, voters_wanted });

@@ -130,9 +130,8 @@ impl Replication {
     ) -> bool {
         let Some(table) = state.table_by_id(table) else { return false };
         // While a region is missing, the table gives no availability guarantee, and its groups may have no leaders.
-        let has_all_regions = table.global.as_ref().is_some_and(|shared| {
-            shared.statuses().all(|(region, _)| global.nodes_of(region).next().is_some())
-        });
+        let has_all_regions =
+            table.global.as_ref().is_some_and(|shared| global.has_all_regions(shared));
         if !has_all_regions || table.strong().is_none_or(|strong| strong.round == 0) {
             return true;
         }

@@ -16,7 +16,7 @@ use crate::strong::{
     Phase, REGIONS, STRONG_TABLES_MAX, Strong, StrongPartition, is_much_longer, voters_wanted,
 };
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition};
-use meridian_base::TableId;
+use meridian_base::{NodeId, TableId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,6 +122,32 @@ impl GlobalState {
         let stays = |other: &&str| table.strong.as_ref().is_some_and(|strong| strong.admits(other));
         let others = table.statuses().map(|(other, _)| other).filter(|other| *other != region);
         voters_wanted(nodes(region), others.filter(stays).map(nodes))
+    }
+
+    /// Whether every region of a strong table has nodes.
+    pub fn has_all_regions(&self, table: &GlobalSnapshot) -> bool {
+        table.statuses().all(|(region, _)| self.nodes_of(region).next().is_some())
+    }
+
+    /// As [`Self::voters_wanted`], for a partition that has `own` voters in the region. Until the third region has a
+    /// voter, the smaller of the other two stays smaller, so that the partition survives its loss.
+    pub fn voters_wanted_beside(
+        &self,
+        table: &GlobalSnapshot,
+        region: &str,
+        own: usize,
+        foreign: &BTreeSet<NodeId>,
+    ) -> usize {
+        let wanted = self.voters_wanted(table, region);
+        let is_shared = table.strong.as_ref().is_some_and(|strong| strong.phase == Phase::Shared);
+        let nodes = foreign.iter().filter_map(|id| self.nodes().get(id));
+        let regions = BTreeSet::from_iter(nodes.map(|node| &node.region));
+        if is_shared && self.has_all_regions(table) && regions.len() == 1 && own < foreign.len() {
+            // A first voter beside a single one is promoted together with the third region's.
+            wanted.min((foreign.len() - 1).max(1))
+        } else {
+            wanted
+        }
     }
 
     pub(in crate::global) fn change_strong(

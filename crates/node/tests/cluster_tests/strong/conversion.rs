@@ -302,6 +302,24 @@ async fn a_single_voter_waits_for_two_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_home_keeps_its_majority_until_both_other_regions_have_a_voter() {
+    let _permit = super::admit_large_cluster().await;
+    let cluster = start(&[1, 1, 1, 2, 2, 2, 3], |_| ()).await;
+    let late = cluster.node(7);
+    suspend_planner(late, true);
+    let observe = async {
+        await_voters(&cluster.nodes, [3, 2, 0]).await;
+        // A third voter in region 2 would make the table depend on that region.
+        meridian_runtime::sleep(std::time::Duration::from_secs(2)).await;
+        await_voters(&cluster.nodes, [3, 2, 0]).await;
+        suspend_planner(late, false);
+    };
+    tokio::join!(convert(&cluster, cluster.node(1), &[2, 3], None), observe);
+    await_voters(&cluster.nodes, [3, 3, 1]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_splits_in_a_keeper_with_a_lower_id_than_its_home() {
     let cluster = Cluster::start_with(3, |options| options.options.partitions = 1).await;
     let keeper = cluster.node(1);
