@@ -195,7 +195,14 @@ impl Replication {
                     continue;
                 }
                 let deletion = ReplicaChange::Delete(region.clone());
+                let is_protected =
+                    self.node.control.global_state().has_deletion_protection(table.id, region);
                 match self.check_remote_replica(&table.name, table.id, &deletion).await {
+                    Err(ChangeError::ReplicaUnreachable(silent))
+                        if is_protected && silent == *region =>
+                    {
+                        return Err(ChangeError::ReplicaUnreachable(silent));
+                    }
                     // The groups need only a majority to shrink.
                     Ok(()) | Err(ChangeError::ReplicaUnreachable(_)) => {}
                     Err(error) => return Err(error),

@@ -254,6 +254,12 @@ impl GlobalState {
         copy.is_some_and(|it| it.removed_ms.is_none() && it.settings.recovery_days.is_some())
     }
 
+    /// Whether a region's replica had deletion protection when its settings were last copied.
+    pub fn has_deletion_protection(&self, table: TableId, region: &str) -> bool {
+        let copy = self.settings_copies.get(table, region);
+        copy.is_some_and(|it| it.removed_ms.is_none() && it.settings.deletion_protection)
+    }
+
     /// The settings that the copy of a region's replica omits because of [`COPIES_BYTES_MAX`].
     pub fn uncopied_settings(&self, table: &TableRecord, region: &str) -> Vec<MissingSetting> {
         let copy = self.settings_copies.get(table.id, region);

@@ -14,8 +14,9 @@ use crate::cluster_tests::recovery::damage::copy;
 use crate::cluster_tests::regions::region_members::empty_node;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::RevertRequest;
-use meridian_api::backend::{Backend, BackendError, Consistency};
+use meridian_api::backend::{Backend, BackendError, ChangeError, Consistency};
 use meridian_base::NodeId;
+use meridian_control::region::TableSettings;
 use meridian_membership::recovery::rollback::CheckError;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
@@ -156,6 +157,29 @@ async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
 async fn abandon(node: &Node) -> bool {
     let Some(table) = node.table("t") else { return false };
     !matches!(node.abandon_table(&table).await, Ok(None))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_protected_replica_survives_a_reversal_until_its_silent_region_is_lost() {
+    let mut cluster = three_replicas().await;
+    let keeper = Arc::clone(cluster.node(1));
+    let table = keeper.table("t").unwrap();
+    let protect = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
+    answered(async || cluster.node(3).update_table("t", protect.clone()).await).await;
+    eventually("the setting is copied, and the global group survives a region", async || {
+        keeper.context.control.global_state().has_deletion_protection(table.id, "region-3")
+            && global_voters(&keeper.context) == ([1, 2, 3].map(NodeId).into(), true)
+    })
+    .await;
+    cluster.nodes.pop().unwrap().stop().await;
+    eventually("it is silent", async || !keeper.context.is_region_alive("region-3")).await;
+    let expected = Some(ChangeError::ReplicaUnreachable(region(3)));
+    eventually("it is refused", async || keeper.make_regional("t").await.err() == expected).await;
+    assert!(keeper.table("t").unwrap().has_zero_rpo());
+
+    fail(&keeper, 3).await;
+    undo(&keeper).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
