@@ -4,7 +4,8 @@
 //! # Invariants
 //!
 //! - The phase of a conversion only advances, in the global state and in every catalog, until the next round.
-//! - A change of voters never gives one region the majority of a group in which no region had it.
+//! - A change of voters never gives one region the majority of a group in which no region had it. While three regions
+//!   have voters, it gives none half of them either, except the keeper of a reversal.
 //!
 //! Tested below and by `planner/strong_tests.rs`.
 
@@ -189,6 +190,26 @@ pub fn majority_region<R>(voters: &BTreeMap<R, usize>) -> Option<&R> {
     voters.iter().find(|(_, count)| **count * 2 > all).map(|(region, _)| region)
 }
 
+/// The region to which a change would give too many voters, given the number in each region before and after it. That is
+/// a new majority, or a new half of the voters of three regions, unless the region is the keeper of a reversal.
+pub fn overweight_region<R: Ord + Copy>(
+    before: &BTreeMap<R, usize>,
+    after: &BTreeMap<R, usize>,
+    keeper: Option<R>,
+) -> Option<R> {
+    let is_needed = |voters: &BTreeMap<R, usize>, region: R| {
+        voters.get(&region).is_some_and(|own| *own * 2 >= voters.values().sum::<usize>())
+    };
+    let has_new_half = |region: &R| {
+        after.len() == REGIONS
+            && Some(*region) != keeper
+            && is_needed(after, *region)
+            && !is_needed(before, *region)
+    };
+    let new_majority = majority_region(after).filter(|_| majority_region(before).is_none());
+    new_majority.copied().or_else(|| after.keys().copied().find(has_new_half))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,6 +224,80 @@ mod tests {
         }
         assert_eq!(voters_wanted(5, [3, 4]), 3);
         assert_eq!(voters_wanted(3, [2, 0]), 2);
+    }
+
+    fn by_region(voters: [usize; 3]) -> BTreeMap<usize, usize> {
+        voters.into_iter().enumerate().filter(|(_, count)| *count > 0).collect()
+    }
+
+    fn survives_any_region(voters: [usize; 3]) -> bool {
+        voters.iter().all(|own| *own * 2 < voters.iter().sum::<usize>())
+    }
+
+    /// The possible results of one planner's step towards `wanted`, as the leader extends it. Empty while it must wait.
+    fn changes(before: [usize; 3], wanted: [usize; 3], at: usize) -> Vec<[usize; 3]> {
+        let overweight =
+            |after: [usize; 3]| overweight_region(&by_region(before), &by_region(after), None);
+        let mut after = before;
+        if before[at] > wanted[at] {
+            after[at] -= 1;
+            while let Some(region) = overweight(after) {
+                after[region] -= 1;
+            }
+            return vec![after];
+        }
+        if before[at] == wanted[at] {
+            return Vec::new();
+        }
+        after[at] += 1;
+        if overweight(after).is_none() {
+            return vec![after];
+        }
+        let partners = (0..3).filter(|other| *other != at && before[*other] < wanted[*other]);
+        let paired = partners.map(|other| {
+            let mut paired = after;
+            paired[other] += 1;
+            paired
+        });
+        paired.collect()
+    }
+
+    #[test]
+    fn voters_grow_and_shrink_to_any_layout_without_depending_on_one_region() {
+        let layouts = || (0..27_usize).map(|n| [n % 3 + 1, n / 3 % 3 + 1, n / 9 + 1]);
+        for nodes in layouts() {
+            let share = |at: usize| voters_wanted(nodes[at], [1, 2].map(|d| nodes[(at + d) % 3]));
+            let wanted = [0, 1, 2].map(share);
+            let mut reached = Vec::from_iter(layouts().filter(|it| survives_any_region(*it)));
+            // The planners may act in any order, and every order ends.
+            for _ in 0..12 {
+                let mut next = Vec::new();
+                for voters in reached.into_iter().filter(|it| *it != wanted) {
+                    let results = Vec::from_iter((0..3).flat_map(|at| changes(voters, wanted, at)));
+                    assert!(!results.is_empty(), "{voters:?} never becomes {wanted:?}");
+                    assert!(
+                        results.iter().all(|it| survives_any_region(*it)),
+                        "{voters:?} becomes one of {results:?}"
+                    );
+                    next.extend(results);
+                }
+                next.sort_unstable();
+                next.dedup();
+                reached = next;
+            }
+            assert!(reached.is_empty(), "{reached:?} have not become {wanted:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_keeper_or_a_region_that_was_needed_before_may_have_half_of_the_voters() {
+        let overweight = |before: [usize; 3], after: [usize; 3], keeper: Option<usize>| {
+            overweight_region(&by_region(before), &by_region(after), keeper)
+        };
+        assert_eq!(overweight([2, 2, 1], [2, 1, 1], None), Some(0));
+        assert_eq!(overweight([2, 2, 1], [2, 1, 1], Some(0)), None);
+        assert_eq!(overweight([3, 1, 1], [3, 2, 1], None), None);
+        assert_eq!(overweight([1, 1, 1], [1, 1, 0], None), None);
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub enum MemberError {
     InSplit,
     #[error("a third voter has not caught up yet")]
     NoThirdVoter,
-    #[error("{region} would have the majority of the voters")]
+    #[error("{region} would have half of the voters or more")]
     RegionMajority { region: String },
     #[error("no majority of the new voters can vote")]
     NoQuorum,

@@ -225,7 +225,8 @@ impl<'v> Loads<'v> {
         self.view.usage.partitions.get(&partition).map_or(0, |usage| usage.bytes)
     }
 
-    /// Accounts for a new replica on `to`. A stalled move uses no budget.
+    /// Accounts for a new replica on `to`. A stalled move uses no budget. Nor does a strong partition's learner that has
+    /// caught up: it may be waiting for a learner of another region, whose planner began with other partitions.
     pub(super) fn add_move(&mut self, partition: PartitionId, to: NodeId, from: Option<NodeId>) {
         let bytes = self.bytes(partition);
         self.free_bytes.entry(to).and_modify(|free| *free -= bytes as f64);
@@ -236,10 +237,12 @@ impl<'v> Loads<'v> {
             }
             None => self.replicas.add(Some(partition), to),
         }
-        if self.view.stalled.contains(&(partition, to)) {
+        let group = self.view.groups.get(&partition);
+        let is_copied = group.is_some_and(|it| it.span.is_some() && it.caught_up.contains(&to));
+        if is_copied || self.view.stalled.contains(&(partition, to)) {
             return;
         }
-        let sender = self.view.groups.get(&partition).map(|group| group.leader);
+        let sender = group.map(|group| group.leader);
         let sending = sender.map(|sender| self.sending.entry(sender).or_default());
         for copies in sending.into_iter().chain([self.receiving.entry(to).or_default()]) {
             copies.count += 1;

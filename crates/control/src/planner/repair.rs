@@ -215,10 +215,23 @@ impl Repair<'_, '_> {
         }
         let mut voters = partition.voters.clone();
         voters.insert(learner.node);
-        if let Some(leaving) = learner.replaces {
+        if let Some(leaving) = learner.replaces.or_else(|| self.replaced_before_growth(partition)) {
             voters.remove(&leaving);
         }
         self.change_voters(partition, voters)
+    }
+
+    /// An unfit voter of a strong partition in a region that can grow only together with another. That region may have no
+    /// learner to offer, and the repair must not wait for one.
+    fn replaced_before_growth(&self, partition: &Partition<'_>) -> Option<NodeId> {
+        let foreign = partition.observed.span.as_ref()?.foreign_voters.len();
+        let own = partition.voters.len();
+        if !(own..=own + 1).contains(&foreign) {
+            return None;
+        }
+        let mut voters = partition.voters.iter().copied();
+        voters
+            .find(|node| *node != partition.observed.leader && !self.view.may_keep_replicas(*node))
     }
 
     /// Whether a strong partition no longer needs a learner, whose promotion might then be blocked forever.

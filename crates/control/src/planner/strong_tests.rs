@@ -298,6 +298,53 @@ fn a_learner_that_a_strong_partition_no_longer_needs_is_withdrawn() {
 }
 
 #[test]
+fn a_learner_that_waits_for_another_region_delays_neither_other_moves_nor_a_repair() {
+    let voter = NodeId(1);
+    let node = NodeId(2);
+    let mut model = model::Model::with_nodes(3);
+    model.create("t", 2).unwrap();
+    model.converge();
+    let records = Vec::from_iter(model.view().partitions().cloned());
+    let waiting = records[0].id;
+    for record in &records {
+        let learner = (record.id == waiting).then_some(region::Learner { node, replaces: None });
+        model.region.done(Command::PartitionReplicas {
+            partition: record.id,
+            expected_epoch: record.epoch,
+            replicas: region::Replicas { voters: vec![voter], learners: Vec::from_iter(learner) },
+        });
+    }
+    let mut view = model.view();
+    view.limits.moves_per_node_max = 1;
+    let foreign_voters = BTreeSet::from([8, 9].map(NodeId));
+    view.silent_ms.extend(foreign_voters.iter().map(|node| (*node, model::LIVE)));
+    for record in &records {
+        let learners = BTreeSet::from_iter((record.id == waiting).then_some(node));
+        let observed = Observed {
+            leader: NodeId(8),
+            configs: vec![[voter].into()],
+            caught_up: learners.clone(),
+            learners,
+            span: Some(Span { foreign_voters: foreign_voters.clone(), voters_wanted: 2 }),
+            ..Observed::default()
+        };
+        view.groups.insert(record.id, observed);
+    }
+    let steps = plan_joins(&view);
+    assert!(steps.iter().any(|step| step.partition() == Some(records[1].id)), "{steps:?}");
+
+    view.silent_ms.insert(voter, view.limits.dead_ms_min + 1);
+    let steps = plan_joins(&view);
+    let replacement = Step::ChangeVoters {
+        group: GroupId::Partition(waiting),
+        before: [voter].into(),
+        voters: [node].into(),
+        retain: false,
+    };
+    assert!(steps.contains(&replacement), "{steps:?}");
+}
+
+#[test]
 fn a_region_that_is_leaving_releases_a_node_that_waits_to_rejoin() {
     let mut model = model::Model::with_nodes(3);
     model.create("t", 1).unwrap();

@@ -4,7 +4,8 @@
 //! # Invariants
 //!
 //! - A planner asks only for members in its own region. The leader merges its request with the current voters.
-//! - No such change gives a region the majority, unless one had it before or the conversion is being undone.
+//! - No such change gives a region the majority, unless one had it before or the conversion is being undone. While
+//!   three regions have voters, the same holds for half of the voters.
 //! - A region that is leaving the group can remove members, but not add any.
 //! - While all three regions have nodes, a group with a single voter gains two more voters in one change. A region keeps
 //!   its majority until both others have a voter, so that the group survives the loss of either.
@@ -15,7 +16,9 @@ use crate::planner::promotion::refusal;
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::global::GlobalState;
 use meridian_control::node::NodeState;
-use meridian_control::strong::{Phase, Strong, VOTERS_PER_REGION, majority_region};
+use meridian_control::strong::{
+    Phase, Strong, VOTERS_PER_REGION, majority_region, overweight_region,
+};
 use meridian_raft::{Group, ProposeError};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::leaderships::reports_unfit_to_lead;
@@ -145,7 +148,7 @@ pub(crate) async fn change_region_members(
         // During a reversal, only the region that keeps the table may gain the majority.
         let favors_other = !is_admitted && region_with_majority(&global, &after) != keeper;
         let after = if is_shared || favors_other {
-            balance_voters(node, group, before, after)?
+            balance_voters(node, group, before, after, keeper)?
         } else {
             after
         };
@@ -165,27 +168,31 @@ fn ready_learner(
     status.learners.iter().copied().filter(is_ready).find(is_wanted)
 }
 
-/// Extends a change that would give a region the majority. A removal also removes a voter of that region, and a
-/// promotion also promotes a caught-up learner of another region, so that two remaining regions shrink and grow
-/// together.
+/// Extends a change that would give a region too many voters. A removal also removes a voter of that region, and a
+/// promotion also promotes a caught-up learner of another region, so that the regions shrink and grow together.
 fn balance_voters(
     node: &NodeContext,
     group: &Group,
     before: &BTreeSet<NodeId>,
     mut after: BTreeSet<NodeId>,
+    keeper: Option<&str>,
 ) -> Result<BTreeSet<NodeId>, MemberError> {
     let global = node.control.global_state();
     let is_removal = after.is_subset(before);
-    while region_with_majority(&global, before).is_none()
-        && let Some(region) = region_with_majority(&global, &after)
+    let counts = voter_counts_by_region(&global, before);
+    let takes_replicas =
+        |member: &NodeId| global.nodes().get(member).is_some_and(|it| it.state.takes_replicas());
+    while let Some(region) =
+        overweight_region(&counts, &voter_counts_by_region(&global, &after), keeper)
     {
         let is_in_region = |member: &NodeId| region_of(&global, *member) == Some(region);
         let unbalanced = || MemberError::RegionMajority { region: region.to_owned() };
         if is_removal {
             let spare =
                 after.iter().copied().filter(|member| *member != node.id() && is_in_region(member));
-            let spare =
-                spare.min_by_key(|member| can_vote(node, *member)).ok_or_else(unbalanced)?;
+            let spare = spare
+                .min_by_key(|member| (can_vote(node, *member), takes_replicas(member)))
+                .ok_or_else(unbalanced)?;
             after.remove(&spare);
         } else {
             let partner = ready_learner(node, group, |member| {
@@ -252,7 +259,7 @@ pub(super) async fn maintain_members(
         let mut after: BTreeSet<NodeId> =
             before.iter().copied().filter(|member| !leaves(member)).collect();
         if !shrinks {
-            after = balance_voters(node, group, before, after)?;
+            after = balance_voters(node, group, before, after, strong.phase.keeper())?;
         }
         check_quorum(node, &after)?;
         tracing::info!(group = %group.id(), ?after, "removing voters from a strong partition");

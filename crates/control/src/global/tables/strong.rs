@@ -116,12 +116,17 @@ impl GlobalState {
         }
     }
 
-    /// The voters that a region should have in each partition of a strong table.
+    /// The voters that a region should have in each partition of a strong table. A node that takes no replicas, such
+    /// as a drained one, is no counterweight to them.
     pub fn voters_wanted(&self, table: &GlobalSnapshot, region: &str) -> usize {
-        let nodes = |region| self.nodes_of(region).count();
+        let usable = |other: &str| {
+            let taking = self.nodes_of(other).filter(|(_, node)| node.state.takes_replicas());
+            // The last voter of a region stays.
+            taking.count().max(usize::from(self.nodes_of(other).next().is_some()))
+        };
         let stays = |other: &&str| table.strong.as_ref().is_some_and(|strong| strong.admits(other));
         let others = table.statuses().map(|(other, _)| other).filter(|other| *other != region);
-        voters_wanted(nodes(region), others.filter(stays).map(nodes))
+        voters_wanted(self.nodes_of(region).count(), others.filter(stays).map(usable))
     }
 
     /// Whether every region of a strong table has nodes.

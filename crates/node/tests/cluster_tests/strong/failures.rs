@@ -127,6 +127,19 @@ async fn leaders_that_an_election_has_put_on_one_node_are_spread_over_its_region
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_regions_shrink_and_grow_together_beside_a_single_voter() {
+    let _permit = super::admit_large_cluster().await;
+    let cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    await_voters(&cluster.nodes, [2, 2, 1]).await;
+    admin(cluster.node(3), AdminCall::NodeDrain { node: 4 }).await;
+    await_voters(&cluster.nodes, [1, 1, 1]).await;
+    answered(async || cluster.node(3).membership.cancel_drain(NodeId(4)).await).await;
+    await_voters(&cluster.nodes, [2, 2, 1]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
     let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 1, 2, 2, 2, 2, 3, 3, 3], |_| ()).await;
