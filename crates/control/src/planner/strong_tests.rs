@@ -133,6 +133,28 @@ fn a_table_needs_its_keeper_and_both_of_two_remaining_regions() {
 }
 
 #[test]
+fn the_removal_of_a_second_region_or_of_a_keeper_endangers_a_table() {
+    let is_endangered = |joiner: &Joiner, region: usize| {
+        joiner.global.state.strong_tables_endangered_by(REGIONS[region]) == ["orders"]
+    };
+    for is_reverting in [false, true] {
+        let mut joiner = Joiner::new();
+        for region in REGIONS {
+            joiner.global.done(command(StrongChange::Joined { region: region.to_owned() }));
+        }
+        if is_reverting {
+            joiner.global.done(command(ending(0)));
+        }
+        assert_eq!(is_endangered(&joiner, 0), is_reverting);
+        assert!(!is_endangered(&joiner, 2));
+        joiner.remove(2);
+        assert!(!is_endangered(&joiner, 2) && is_endangered(&joiner, 0));
+        joiner.remove(0);
+        assert!(is_endangered(&joiner, 0));
+    }
+}
+
+#[test]
 fn a_catalog_restores_what_a_replaced_global_group_has_forgotten() {
     let mut joiner = Joiner::new();
     let regional = region::Command::SetGlobal { table: ORDERS, global: None }

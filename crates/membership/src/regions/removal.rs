@@ -47,6 +47,8 @@ impl RegionOperations {
                 tracing::warn!(region, warning, "a removal was forced while a region was absent");
             }
         }
+        let endangered = global.strong_tables_endangered_by(region);
+        warnings.extend(endangered.into_iter().map(lost_majority_warning));
         let Removal { nodes, tables, gone } =
             previous.cloned().unwrap_or_else(|| global.planned_removal(region));
         Ok(RegionRemoved {
@@ -260,6 +262,13 @@ fn check_strong_tables(global: &GlobalState, region: &str) -> Result<(), AdminEr
          regions` shows that the survivors are equal, and run `region remove {region} --force`",
         names.join(", ")
     )))
+}
+
+fn lost_majority_warning(table: &str) -> String {
+    format!(
+        "strong table {table} did not have all three of its regions, and may have lost its majority permanently. If it \
+         accepts no writes, copy or restore it: see docs/operations/lost-region.md#strong-tables"
+    )
 }
 
 fn removal_stopped_error(region: &str, effect: &str) -> AdminError {

@@ -166,7 +166,8 @@ pub struct RegionRemoved {
     pub tables: Vec<String>,
     /// The tables that had no other replica.
     pub gone: Vec<String>,
-    /// Names the regions that may permanently lack writes of the removed one, because its removal was forced.
+    /// Names the regions that may permanently lack writes of the removed one, and the strong tables that may have
+    /// permanently lost their majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

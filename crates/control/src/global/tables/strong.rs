@@ -116,6 +116,29 @@ impl GlobalState {
         }
     }
 
+    /// The strong tables that may have no majority once a region is removed. The result is the same just before and just
+    /// after the removal.
+    pub fn strong_tables_endangered_by(&self, region: &str) -> Vec<&str> {
+        let is_endangered = |table: &GlobalTable, strong: &Strong| {
+            let snapshot = table.snapshot();
+            let mut others = snapshot.statuses().filter(|(other, _)| *other != region);
+            let is_kept_elsewhere = match &strong.phase {
+                Phase::Shared => strong.is_converting && strong.home != region,
+                Phase::Ending { keeper } => keeper != region,
+                Phase::Ended { .. } | Phase::Abandoned => return false,
+            };
+            if is_kept_elsewhere {
+                others.any(|(other, _)| self.nodes_of(other).next().is_none())
+            } else {
+                others.any(|(_, status)| status != ReplicaStatus::Active)
+            }
+        };
+        let tables = self.strong_tables().filter(|(_, table, strong)| {
+            table.status_in(region).is_some() && is_endangered(table, strong)
+        });
+        tables.map(|(name, _, _)| name.as_str()).collect()
+    }
+
     /// The voters that a region should have in each partition of a strong table. A node that takes no replicas, such
     /// as a drained one, is no counterweight to them.
     pub fn voters_wanted(&self, table: &GlobalSnapshot, region: &str) -> usize {

@@ -250,7 +250,9 @@ async fn two_remaining_regions_shrink_together_and_a_table_without_a_majority_ca
     fail(&survivor, 2).await;
     let remove = AdminCall::RegionRemove { region: region(2), force: false };
     assert!(refusal(&survivor, remove).await.contains("again without region-2: t."));
-    admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
+    let removed =
+        admin(&survivor, AdminCall::RegionRemove { region: region(2), force: true }).await;
+    assert!(removed["warnings"].to_string().contains("strong table t "), "{removed}");
     eventually("a voter refuses a reversal", async || {
         for node in &cluster.nodes {
             if node.replication.quorum_loss(&node.table("t").unwrap()).await.is_some() {
