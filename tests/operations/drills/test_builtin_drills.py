@@ -4,9 +4,12 @@ A drill exits with a failure if an acknowledged write is lost, a planned move lo
 replicas differ at the end.
 """
 
+import os
 import subprocess
 
 import pytest
+
+from support.console import playground
 
 
 def drill(name, minutes, words):
@@ -43,3 +46,16 @@ def drill(name, minutes, words):
 )
 def test_drill(program, folder, words):
     subprocess.run([program, "drill", *words.split(), "--report", folder / "report"], check=True)
+
+
+@pytest.mark.soak(minutes=1)
+@pytest.mark.requires("faketime")
+def test_the_restore_drill_tolerates_the_clock_skew_of_its_host(program, folder):
+    library = subprocess.check_output(["faketime", "-m", "now", "printenv", "LD_PRELOAD"], text=True).strip()
+    words = "restore --yes --trials 1 --items 400 --item-bytes 100 --rate 100 --clients 4 --warmup 2s"
+    with playground(program, folder, regions=1) as cluster:
+        command = [program, "drill", *words.split(), "--cluster", cluster.data / "cluster.json"]
+        command += ["--report", folder / "report", "--state-dir", folder / "state"]
+        for offset in "+0.2", "-0.2":
+            skew = {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+            subprocess.run(command, env=os.environ | skew, check=True)

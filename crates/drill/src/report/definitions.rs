@@ -54,7 +54,7 @@ restore_mb_per_s: That size divided by the RTO.
 items_shown: Items in the restored table.
 items_wrong: Restored items with content that was written after the chosen second, or never.
 items_extra: Restored items that should not exist.
-items_open_at_the_second: Items with a request in flight at the chosen second, for which more than one content is correct.
+items_open_at_the_second: Items with a request in flight at the chosen second, for which more than one content is correct. With --cluster, this includes the requests within 250 ms of it, because clocks may differ by that much.
 bad_writes: Overwrites and deletes of the faulty program.
 first_bad_write_ms_after_the_second: From the chosen second to the first of those writes.
 clocks_apart_us_max: Uncertainty of the chosen second on the drill's monotonic clock, in microseconds.
@@ -80,7 +80,7 @@ lost: Missing writes that no region returns although all respond. Must be 0. Mis
 gap_ms_max: The longest time without a successful response.
 regions_equal: Not checked: the monitor follows only its own writes. Use meridian verify to compare the regions.";
 const RESTORE: &str = "\
-T0: The second to which the table is restored; the damage begins right after it.
+T0: The second to which the table is restored; the damage begins right after it, or 250 ms later with --cluster.
 rto_ms: From the restore command to the first successful read of the restored table.
 rpo_ms: Always 0: the table is restored to the chosen second, and any deviation counts as lost.
 rpo_writes: The same as lost.

@@ -46,6 +46,8 @@ pub struct RestoreContext {
     /// The clients' history of every item.
     pub ledger: Ledger,
     pub progress: Progress,
+    /// Whether the drill has started the cluster itself, so that the nodes read the same clock.
+    pub is_playground: bool,
     writers: Arc<Writers>,
 }
 
@@ -55,6 +57,7 @@ impl RestoreContext {
         session: &Session,
         seed: u64,
         progress: Progress,
+        is_playground: bool,
     ) -> RestoreContext {
         RestoreContext {
             clock: Clock::start(),
@@ -65,6 +68,7 @@ impl RestoreContext {
             random: StdRng::seed_from_u64(seed),
             ledger: Ledger::new(args.items),
             progress,
+            is_playground,
             // The drill itself and the faulty application are two additional clients.
             writers: Arc::new(Writers::new(args.clients + 2, 0)),
         }

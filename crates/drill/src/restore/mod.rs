@@ -10,7 +10,7 @@
 //! - Trials that were completed are reported even if a later one could not be.
 //! - Only a wrong item fails the drill, never a slow machine.
 //!
-//! Tested by the tests of its parts and by running it.
+//! Tested by the tests of its parts and by `tests/operations/drills/test_builtin_drills.py`.
 
 mod args;
 pub mod backups;
@@ -85,13 +85,14 @@ pub async fn run(args: RestoreArgs, driver: &mut Driver<'_>) -> anyhow::Result<(
     let drill = async |session: &Session, report: &mut Report| {
         show_plan(report, &progress, plan(&args, &session.table));
         session.confirm(&progress).await?;
-        let mut context = RestoreContext::new(&args, session, seed, progress.clone());
+        let mut context =
+            RestoreContext::new(&args, session, seed, progress.clone(), is_playground);
         if args.rate.is_none() {
             let rate =
                 calibration::calibrate_on_scratch_table(session, args.rate(), &progress, report);
             context.args.rate = Some(rate.await?);
         }
-        report.settings = settings(&context, is_playground);
+        report.settings = settings(&context);
         perform(&mut context, &mut measurements, report).await
     };
     let options = SessionOptions {
@@ -172,7 +173,7 @@ impl Trials for RestoreTrials<'_> {
     }
 }
 
-fn settings(context: &RestoreContext, is_playground: bool) -> Vec<(String, String)> {
+fn settings(context: &RestoreContext) -> Vec<(String, String)> {
     let args = &context.args;
     let limit = match args.restore_bytes_per_s_max {
         0 => "none".to_owned(),
@@ -186,7 +187,7 @@ fn settings(context: &RestoreContext, is_playground: bool) -> Vec<(String, Strin
         ("table", context.table.clone()),
     ];
     // The flags describe only a playground that the drill starts.
-    if is_playground {
+    if context.is_playground {
         settings.extend([
             ("partitions of a table", args.partitions.to_string()),
             ("limit of restores", limit),

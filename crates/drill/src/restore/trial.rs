@@ -2,12 +2,13 @@
 //!
 //! # Invariants
 //!
-//! - The faulty application's first call begins after the chosen second is over on the wall clock.
+//! - The faulty application's first call begins after the chosen second is over on every clock, including those of the nodes.
 //! - The comparison uses only the clients' calls. The nodes supply nothing but the items.
 //!
 //! Tested by running the drill; the comparison by `judge/tests.rs`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
@@ -36,9 +37,16 @@ pub async fn run(
     let load = context.start_load(number)?;
     let recovery_lag = LagSampler::watch(context)?;
     let phase = context.random.random_range(0.0..1.0);
-    tokio::time::sleep(context.args.warmup + std::time::Duration::from_secs_f64(phase)).await;
+    tokio::time::sleep(context.args.warmup + Duration::from_secs_f64(phase)).await;
 
     let restore_point = cutoff::next_second(context.clock).await?;
+    let on_nodes = if context.is_playground {
+        restore_point.cutoff
+    } else {
+        restore_point.cutoff.with_clock_skew()
+    };
+    let remaining = on_nodes.latest.saturating_sub(context.clock.now());
+    tokio::time::sleep(Duration::from_nanos(remaining)).await;
     let keys = random_half(context);
     context.progress.step("a faulty application overwrites and deletes half of the items");
     let damage = context.damage(&keys).await?;
@@ -61,7 +69,7 @@ pub async fn run(
 
     context.progress.step("comparing every item with the history");
     let table = scan::read(&context.endpoints()?, &target, context.args.item_bytes).await?;
-    let comparison = judge::compare(&context.ledger, restore_point.cutoff, &table.items);
+    let comparison = judge::compare(&context.ledger, on_nodes, &table.items);
     context.progress.step("repairing the table");
     backups.delete_table(&target).await?;
     if number + 1 < context.args.trials || context.args.pairs > 0 {
