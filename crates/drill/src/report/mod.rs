@@ -200,15 +200,7 @@ impl Report {
     }
 
     fn kind(&self) -> Kind {
-        match self.scenario.as_str() {
-            "growth" => Kind::Growth,
-            "region-rebuild" => Kind::RegionRebuild,
-            "restore" => Kind::Restore,
-            "transactions" => Kind::Transactions,
-            "vault-recovery" => Kind::VaultRecovery,
-            "monitor" => Kind::Monitor,
-            _ => Kind::Fault,
-        }
+        Kind::of(&self.scenario)
     }
 }
 
@@ -222,6 +214,25 @@ enum Kind {
     Restore,
     Transactions,
     VaultRecovery,
+}
+
+impl Kind {
+    fn of(scenario: &str) -> Kind {
+        match scenario {
+            "growth" => Kind::Growth,
+            "region-rebuild" => Kind::RegionRebuild,
+            "restore" => Kind::Restore,
+            "transactions" => Kind::Transactions,
+            "vault-recovery" => Kind::VaultRecovery,
+            "monitor" => Kind::Monitor,
+            _ => Kind::Fault,
+        }
+    }
+}
+
+/// Whether a report with this name defines its figures differently from that of a scenario file.
+pub(crate) fn is_reserved_name(scenario: &str) -> bool {
+    Kind::of(scenario) != Kind::Fault
 }
 
 /// Converts nanoseconds to milliseconds, rounded to one decimal.

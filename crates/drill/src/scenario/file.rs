@@ -16,7 +16,7 @@ use serde::Deserialize;
 use super::{Action, Disruption, OTHER_REGION, Operation, Routing, Scenario, Scope, Step};
 use crate::cli::args::LoadArgs;
 use crate::cli::durations::parse_duration;
-use crate::report::Objectives;
+use crate::report::{Objectives, is_reserved_name};
 
 /// Shortest fault whose effect can be observed: a peer counts as silent after 2 s.
 const DURATION_MIN: Duration = Duration::from_secs(3);
@@ -24,9 +24,6 @@ const DURATION_MIN: Duration = Duration::from_secs(3);
 const DURATION_MAX: Duration = Duration::from_millis(DURATION_MS_MAX);
 /// The value of `zone` and `node` that lets each trial choose another one.
 const ANY: &str = "any";
-/// Reports with these names define their figures differently.
-const RESERVED_NAMES: [&str; 5] =
-    ["monitor", "region-rebuild", "restore", "transactions", "vault-recovery"];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -138,10 +135,7 @@ pub(super) fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> 
     let rto_max = rto_max.map(|span| span.0);
     let rpo_max = rpo_max.map(|span| span.0);
     let name = file.name.unwrap_or_else(|| default_name.to_owned());
-    ensure!(
-        !RESERVED_NAMES.contains(&name.as_str()),
-        "the name {name} is reserved; set another `name`"
-    );
+    ensure!(!is_reserved_name(&name), "the name {name} is reserved; set another `name`");
     Ok(Scenario {
         name,
         fault: labels.join(", "),
@@ -352,6 +346,15 @@ mod tests {
             let scenario = parse(&format!("[[step]]\n{step}"), "x").unwrap();
             assert_eq!(scenario.variants[0][0].action, Action::Route(routing), "{step}");
             assert_eq!(scenario.fault, label);
+        }
+    }
+
+    #[test]
+    fn the_name_of_another_kind_of_report_is_refused() {
+        for name in ["growth", "restore", "monitor"] {
+            let error = parse("[[step]]\naction = 'fail'", name).unwrap_err().to_string();
+            assert!(error.contains("is reserved"), "{name}: {error}");
+            assert!(parse("name = 'mine'\n[[step]]\naction = 'fail'", name).is_ok(), "{name}");
         }
     }
 
