@@ -291,4 +291,12 @@ mod tests {
         let written = serde_json::to_value(&sample).unwrap();
         assert_eq!(written, serde_json::from_str::<Value>(text).unwrap());
     }
+
+    #[test]
+    fn a_lower_bound_of_an_rto_matches_its_sample() {
+        let text = include_str!("../../samples/drills-lower-bound-1.json");
+        let sample: (History, DrillCommand) = serde_json::from_str(text).unwrap();
+        let written = serde_json::to_value(&sample).unwrap();
+        assert_eq!(written, serde_json::from_str::<Value>(text).unwrap());
+    }
 }
