@@ -4,12 +4,13 @@ A drill exits with a failure if an acknowledged write is lost, a planned move lo
 replicas differ at the end.
 """
 
+import json
 import os
 import subprocess
 
 import pytest
 
-from support.console import playground
+from support.console import REGIONS, playground
 
 
 def drill(name, minutes, words):
@@ -59,3 +60,28 @@ def test_the_restore_drill_tolerates_the_clock_skew_of_its_host(program, folder)
         for offset in "+0.2", "-0.2":
             skew = {"LD_PRELOAD": library, "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
             subprocess.run(command, env=os.environ | skew, check=True)
+
+
+@pytest.mark.soak(minutes=1)
+@pytest.mark.parametrize(
+    "words",
+    [
+        pytest.param("restore --trials 1 --items 400 --item-bytes 100 --warmup 2s", id="restore"),
+        pytest.param(
+            "growth --until-partitions 6 --split-bytes 16384 --restore-points 2 --pause-max 1m", id="growth"
+        ),
+    ],
+)
+def test_a_drill_checks_the_region_that_serves_its_clients(program, folder, words):
+    with playground(program, folder, "--latency", "200ms", regions=2) as cluster:
+        # Like the file for a load balancer, it has no admin URL that would reveal that region.
+        listed = json.loads((cluster.data / "cluster.json").read_text())
+        listed = {key: value for key, value in listed.items() if not key.startswith("router_admin")}
+        listed["regions"].reverse()
+        file = cluster.data / "reversed.json"
+        file.write_text(json.dumps(listed))
+        command = [program, "drill", *words.split(), "--rate", "40", "--clients", "4", "--yes"]
+        command += ["--cluster", file, "--report", folder / "report", "--state-dir", folder / "state"]
+        subprocess.run(command, check=True)
+    settings = json.loads((folder / "report" / "report.json").read_text())["settings"]
+    assert settings.get("region", settings.get("regions")).startswith(REGIONS[0]), settings

@@ -117,12 +117,13 @@ pub async fn run(args: GrowthArgs, driver: &mut Driver<'_>) -> anyhow::Result<()
     };
     let progress = driver.start_progress(STEPS).verbose(args.verbose);
     let drill = async |session: &Session, report: &mut Report| {
+        let home = session.clients_region().await?;
         show_plan(report, &progress, plan(&args, &session.table));
         session.confirm(&progress).await?;
         let cluster = session.operator.access.cluster()?;
         let mut regions: Vec<String> =
             cluster.regions.into_iter().map(|region| region.name).collect();
-        regions.sort_by_key(|name| Some(name) != session.survey.routed.as_ref());
+        regions.sort_by_key(|name| *name != home);
         regions.truncate(REGIONS.len());
         if regions.len() < REGIONS.len() {
             warn(

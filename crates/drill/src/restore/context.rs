@@ -9,7 +9,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use anyhow::Context as _;
 use meridian_client::cluster_file::Cluster;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -39,6 +38,8 @@ pub struct RestoreContext {
     pub args: RestoreArgs,
     /// Name of the table.
     pub table: String,
+    /// The region that takes the writes, in which the table is restored.
+    pub region: String,
     /// The seed of all random choices.
     pub seed: u64,
     /// Randomness from the seed.
@@ -55,6 +56,7 @@ impl RestoreContext {
     pub fn new(
         args: &RestoreArgs,
         session: &Session,
+        region: String,
         seed: u64,
         progress: Progress,
         is_playground: bool,
@@ -64,6 +66,7 @@ impl RestoreContext {
             operator: Rc::clone(&session.operator),
             args: args.clone(),
             table: session.table.clone(),
+            region,
             seed,
             random: StdRng::seed_from_u64(seed),
             ledger: Ledger::new(args.items),
@@ -81,17 +84,16 @@ impl RestoreContext {
 
     /// The client URLs of the nodes of the region.
     pub fn endpoints(&self) -> anyhow::Result<Vec<String>> {
-        let region = self.cluster()?.regions.into_iter().next().context("no region")?;
-        anyhow::ensure!(!region.endpoints.is_empty(), "the region has no endpoint");
-        Ok(region.endpoints)
+        let endpoints = self.cluster()?.region(&self.region)?.endpoints.clone();
+        anyhow::ensure!(!endpoints.is_empty(), "the region has no endpoint");
+        Ok(endpoints)
     }
 
     /// Creates the table and writes every item.
     pub async fn fill(&mut self) -> anyhow::Result<()> {
-        let region = self.cluster()?.regions.into_iter().next().context("no region")?.name;
-        self.progress.println(&format!("table {} in {region}", self.table));
+        self.progress.println(&format!("table {} in {}", self.table, self.region));
         self.operator.record_table(&self.table)?;
-        table::prepare(&self.cluster()?, &region, &self.table, 0, &Default::default()).await?;
+        table::prepare(&self.cluster()?, &self.region, &self.table, 0, &Default::default()).await?;
         self.progress.step("writing the items");
         self.rewrite_items((0..self.args.items).map(Key::Pool)).await
     }

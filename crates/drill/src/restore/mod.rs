@@ -83,10 +83,11 @@ pub async fn run(args: RestoreArgs, driver: &mut Driver<'_>) -> anyhow::Result<(
         driver.start_progress(RestoreTrials::steps(args.trials.saturating_add(args.pairs)));
     let mut measurements = Measurements::default();
     let drill = async |session: &Session, report: &mut Report| {
+        let region = session.clients_region().await?;
         show_plan(report, &progress, plan(&args, &session.table));
         session.confirm(&progress).await?;
         let mut context =
-            RestoreContext::new(&args, session, seed, progress.clone(), is_playground);
+            RestoreContext::new(&args, session, region, seed, progress.clone(), is_playground);
         if args.rate.is_none() {
             let rate =
                 calibration::calibrate_on_scratch_table(session, args.rate(), &progress, report);
@@ -180,6 +181,7 @@ fn settings(context: &RestoreContext) -> Vec<(String, String)> {
         limit => format!("{limit} bytes/s on each node"),
     };
     let mut settings = vec![
+        ("region", context.region.clone()),
         ("trials", args.trials.to_string()),
         ("items", format!("{}, {} bytes of padding each", args.items, args.item_bytes)),
         ("load", format!("{0} writes/s, a tenth deletes, and {0} reads/s, open loop", args.rate())),

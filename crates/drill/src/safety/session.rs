@@ -32,6 +32,7 @@ use crate::cli::interrupts::Interrupts;
 use crate::cli::progress::Progress;
 use crate::cli::schedule::ScheduleArgs;
 use crate::cluster::admin;
+use crate::cluster::ingress::{self, Ingress};
 use crate::cluster::playground::TargetCluster;
 use crate::report::{Effect, Ending, Environment, Report};
 use crate::workload::load::retry;
@@ -225,6 +226,24 @@ impl Session {
             changes.claims.regions = survey.epochs.iter().map(claim).collect();
         })?;
         Ok(Session { operator, survey, table: table.to_owned(), consent: Consent::Required })
+    }
+
+    /// The region that serves the clients of the cluster file's router, or the first if an old router does not reveal
+    /// it. Only that region has each of their writes as soon as it is acknowledged.
+    pub async fn clients_region(&self) -> anyhow::Result<String> {
+        let cluster = self.operator.access.cluster()?;
+        let detected = Ingress::detect(&cluster, cluster.balancer()).await;
+        let is_balanced = detected.context("the drill changed nothing")?.is_balanced();
+        let asks_router = cluster.router_admin.is_some() && !is_balanced;
+        let serving = if asks_router || cluster.regions.len() == 1 {
+            self.survey.routed.clone()
+        } else {
+            let serving = ingress::await_serving_region(&cluster, &self.table).await;
+            serving.context("the drill changed nothing")?
+        };
+        let listed = cluster.regions.iter().find(|region| Some(&region.name) == serving.as_ref());
+        let region = listed.or(cluster.regions.first()).context("the cluster has no region")?;
+        Ok(region.name.clone())
     }
 
     /// On a terminal, asks for permission to change a cluster that the drill has not started itself. Every drill calls
