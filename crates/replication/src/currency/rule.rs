@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - After an interruption of the region, every origin has a gap until it is proven, here or on another node of the region.
+//! - A region that learns of a loss before it is current awaits the survivors' relay of that origin's writes.
 //! - A region that has kept serving during a gap does not stop when the origin returns.
 //! - A region stops waiting after at most twice the configured time, unless a reachable region serves in its place or
 //!   the configuration requires an operator.
@@ -116,6 +117,8 @@ pub struct Tracker {
     is_interrupted: bool,
     interrupted_at: Duration,
     gaps: BTreeMap<String, Gap>,
+    /// The Lost origins that this node has seen excused.
+    known_losses: BTreeSet<String>,
     /// Since when each origin has been missing this region's writes.
     absences: BTreeMap<String, Duration>,
     /// The origins whose responding nodes lack a majority, so that no proof can succeed.
@@ -137,6 +140,7 @@ impl Tracker {
             is_interrupted: true,
             interrupted_at: view.now,
             gaps: BTreeMap::new(),
+            known_losses: BTreeSet::new(),
             absences: BTreeMap::new(),
             without_majority: BTreeSet::new(),
             unserved_since: None,
@@ -198,6 +202,7 @@ impl Tracker {
         }
         self.open_gaps();
         self.replace_lost_origins();
+        self.await_relays_of_new_losses();
         if self.view.origins.is_empty() {
             self.serve(Currency::Current);
         } else if self.currency == Currency::MayBeStale && self.open_gap_names().next().is_none() {
@@ -238,6 +243,26 @@ impl Tracker {
         for (name, _) in origins.filter(|(_, origin)| origin.is_reachable && !origin.is_lost) {
             let gap = Gap { is_required: true, needs_relays: true, ..Gap::new(self.view.now) };
             self.gaps.insert(name.clone(), gap);
+        }
+    }
+
+    /// A survivor that has restarted no longer reports that an origin wrote while this region was away. A region that is
+    /// not current must therefore assume that a Lost origin did.
+    fn await_relays_of_new_losses(&mut self) {
+        let origins = &self.view.origins;
+        self.known_losses.retain(|name| origins.get(name).is_some_and(|origin| origin.is_lost));
+        let mut may_lack_writes = false;
+        for (name, origin) in origins {
+            if origin.is_lost && origin.is_excused && self.known_losses.insert(name.clone()) {
+                may_lack_writes |= self.gaps.contains_key(name);
+            }
+        }
+        if !may_lack_writes || self.currency == Currency::Current || self.view.is_lost {
+            return;
+        }
+        let now = self.view.now;
+        for (name, _) in origins.iter().filter(|(_, origin)| !origin.is_lost) {
+            self.gaps.entry(name.clone()).or_insert(Gap::new(now)).needs_relays = true;
         }
     }
 

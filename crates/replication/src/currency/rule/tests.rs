@@ -255,6 +255,38 @@ fn the_writes_of_a_lost_region_are_awaited_from_the_survivor() {
 }
 
 #[test]
+fn after_a_cold_start_the_writes_of_a_lost_region_are_awaited_from_the_survivor() {
+    for (stale_wait, waiting) in [(None, "BB-"), (Some(STALE_WAIT), "SS-")] {
+        let mut cluster = Cluster::new(3);
+        cluster.stale_wait = stale_wait;
+        (0..3).for_each(|at| cluster.crash(at));
+        cluster.down = [2].into();
+        assert_eq!(cluster.run(30).states(), waiting);
+        cluster.has_backlog = true;
+        cluster.lost.insert(2);
+        assert_eq!(cluster.run(5).states(), waiting);
+        let relayed = WantedProof { origin: "b".to_owned(), needs_relays: true };
+        assert_eq!(cluster.tracker(0).wanted_proofs(), [relayed]);
+        cluster.has_backlog = false;
+        assert_eq!(cluster.run(1).states(), "CC-");
+    }
+}
+
+#[test]
+fn a_region_awaits_no_relay_for_a_loss_that_it_saw_while_it_was_current() {
+    let mut cluster = Cluster::new(3);
+    cluster.crash(2);
+    cluster.run(5).has_backlog = true;
+    cluster.lost.insert(2);
+    assert_eq!(cluster.run(1).states(), "CC-");
+    assert!(cluster.tracker(0).wanted_proofs().is_empty());
+    cluster.down.insert(0);
+    cluster.run(3).down.remove(&0);
+    let own_writes = WantedProof { origin: "b".to_owned(), needs_relays: false };
+    assert_eq!(cluster.run(1).tracker(0).wanted_proofs(), [own_writes]);
+}
+
+#[test]
 fn a_restarted_node_adopts_the_currency_of_a_peer_that_kept_running() {
     let mut cluster = Cluster::new(2);
     cluster.crash(1);
