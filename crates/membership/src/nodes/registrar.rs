@@ -1,4 +1,7 @@
-//! Keeps this node's registration in the control groups up to date.
+//! Keeps this node's registration in the control groups up to date, and restores the registrations that a new global
+//! group lacks.
+//!
+//! Tested by `cluster_tests/membership` and `cluster_tests/regions/two_regions.rs` of `meridian-node`.
 
 use crate::bootstrap::record;
 use crate::discovery::{addresses, members};
@@ -7,10 +10,10 @@ use crate::upgrade;
 use crate::upgrade::store_feature_level;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::node::Intent;
-use meridian_control::region::Command as RegionCommand;
+use meridian_control::region::{Command as RegionCommand, RegionState};
 use meridian_replica::context::NodeContext;
-use meridian_replica::identity::Bootstrap;
 use meridian_replica::identity::incarnations;
+use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -56,7 +59,47 @@ async fn reconcile(membership: &Membership, report: &TaskReporter) -> bool {
     );
     let in_cluster = register_globally(membership, &bootstrap).await;
     let in_region = register_in_region(membership).await;
+    if !node.identity_file.global_group().is_first() {
+        register_forgotten_nodes(membership).await;
+    }
     in_cluster && in_region
+}
+
+/// Registers the nodes that this region added under a previous global group, unknown to the founder of its successor.
+/// Every node does this, because the region's leader may be one of them, and would then still be in the previous group.
+async fn register_forgotten_nodes(membership: &Membership) {
+    let node = &membership.node;
+    if forgotten_nodes(node, &node.control.region_state()).is_empty() {
+        return;
+    }
+    let Some(state) = node.confirmed_region_state().await else { return };
+    if !membership.groups.replication.confirm_global().await {
+        return;
+    }
+    for (id, member) in forgotten_nodes(node, &state) {
+        tracing::info!(node = id.0, "registering a node that the new global group does not know");
+        // The next round repeats a registration that failed.
+        let _ = node.control.global(&record::upsert_command(id, &member)).await;
+    }
+}
+
+/// The members of this region that the global state lacks. A region that was removed has none.
+fn forgotten_nodes(node: &NodeContext, state: &RegionState) -> Vec<(NodeId, BootstrapNode)> {
+    let global = node.control.global_state();
+    let region = &node.options.region;
+    let is_member = global.nodes_of(region).any(|(id, _)| id == node.id());
+    if global.is_predecessor() || !is_member {
+        return Vec::new();
+    }
+    let mut forgotten = Vec::new();
+    for (id, known) in state.nodes() {
+        if !known.state.is_removed() && !global.nodes().contains_key(id) {
+            let zone = known.zone.clone();
+            let addresses = known.addresses.clone();
+            forgotten.push((*id, BootstrapNode { region: region.clone(), zone, addresses }));
+        }
+    }
+    forgotten
 }
 
 async fn register_globally(membership: &Membership, bootstrap: &Bootstrap) -> bool {

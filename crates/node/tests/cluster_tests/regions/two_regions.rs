@@ -77,7 +77,7 @@ impl Two {
         let (listener, peer) = listen_again(&mut self.addresses, id).await;
         let mut options = options(id, peer);
         options.options.region =
-            if FIRST.contains(&id) { "region-1" } else { "region-2" }.to_owned();
+            if SECOND.contains(&id) { "region-2" } else { "region-1" }.to_owned();
         options.options.data = DataDir::Path(self.folder.path().join(id.to_string()));
         options.options.engine = EngineKind::Lsm;
         self.nodes.insert(id, Node::start(options, listener).await.unwrap());
@@ -208,6 +208,43 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     }
     eventually("the votes are spread again", async || global_voters(&survivor.context).1).await;
     assert_eq!(global_voters(&survivor.context).0.len(), 3);
+    two.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_added_while_the_survivor_was_down_joins_the_new_group() {
+    const ADDED: u64 = 5;
+    let mut two = Two::start().await;
+    two.stop_nodes(SECOND).await;
+    two.start_node(ADDED).await;
+    let caller = two.node(ADDED).context.bootstrap_node();
+    two.node(1).membership.callers.lock().unwrap().insert(ADDED, caller);
+    let is_listed =
+        |node: &Node| node.context.control.global_state().nodes().contains_key(&NodeId(ADDED));
+    eventually("the node is invited", async || {
+        let _ = two.node(1).call(AdminCall::NodeAdd { node: ADDED }).await;
+        two.node(ADDED).context.identity_file.bootstrap_record().is_some()
+    })
+    .await;
+    eventually("the node has joined", async || is_listed(two.node(ADDED))).await;
+    two.stop_nodes(FIRST.into_iter().chain([ADDED])).await;
+
+    for id in SECOND {
+        two.start_node(id).await;
+    }
+    let survivor = Arc::clone(two.node(3));
+    eventually("the command is done", async || survivor.call(fail("region-1")).await.is_ok()).await;
+    assert!(!is_listed(&survivor));
+
+    for id in FIRST.into_iter().chain([ADDED]) {
+        two.start_node(id).await;
+    }
+    let group = survivor.context.identity_file.global_group();
+    eventually("the node is in the new group", async || {
+        is_listed(&survivor) && two.node(ADDED).context.identity_file.global_group() == group
+    })
+    .await;
+    fail_back(&survivor, "region-1").await;
     two.stop().await;
 }
 
