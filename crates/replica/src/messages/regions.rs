@@ -169,8 +169,11 @@ pub struct CurrencyReport {
     pub has_kept_serving: bool,
     /// By the name of the region whose writes it may lack.
     pub gaps: BTreeMap<String, GapReport>,
-    /// For each region whose writes the node saw while the caller's region was away, the age of the last one.
+    /// For each region whose writes the node saw or assumes while the caller's region was away, the age of the last one.
     pub missed_age_ms: BTreeMap<String, u64>,
+    /// For each absent region, the regions that can have written meanwhile, and the age of the last contact with each.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub possibly_missed_age_ms: BTreeMap<String, BTreeMap<String, u64>>,
 }
 
 impl CurrencyReport {

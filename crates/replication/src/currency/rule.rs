@@ -7,6 +7,7 @@
 //!
 //! - After an interruption of the region, every origin has a gap until it is proven, here or on another node of the region.
 //! - A region that learns of a loss before it is current awaits the survivors' relay of that origin's writes.
+//! - A node that may have lost the record of an origin's writes reports that the origin wrote.
 //! - A region that has kept serving during a gap does not stop when the origin returns.
 //! - A region stops waiting after at most twice the configured time, unless a reachable region serves in its place or
 //!   the configuration requires an operator.
@@ -16,6 +17,7 @@
 #[cfg(test)]
 mod tests;
 
+use super::assumed_writes::AssumedWrites;
 use meridian_control::health::{Currency, ProbeCurrency};
 use meridian_replica::currency::{ABSENCE, Assessment};
 use meridian_replica::messages::regions::{CurrencyReport, GapReport};
@@ -54,6 +56,8 @@ pub struct View {
     pub number: u16,
     /// Whether the node reaches a majority of its region's voters.
     pub has_majority: bool,
+    /// How many other nodes of its region it reaches.
+    pub reachable_peers: usize,
     pub takes_traffic: bool,
     pub is_lost: bool,
     pub last_request: Option<Duration>,
@@ -121,6 +125,7 @@ pub struct Tracker {
     known_losses: BTreeSet<String>,
     /// Since when each origin has been missing this region's writes.
     absences: BTreeMap<String, Duration>,
+    assumed_writes: AssumedWrites,
     /// The origins whose responding nodes lack a majority, so that no proof can succeed.
     without_majority: BTreeSet<String>,
     /// Since when the region has been catching up without a reachable region that serves.
@@ -142,6 +147,7 @@ impl Tracker {
             gaps: BTreeMap::new(),
             known_losses: BTreeSet::new(),
             absences: BTreeMap::new(),
+            assumed_writes: AssumedWrites::default(),
             without_majority: BTreeSet::new(),
             unserved_since: None,
             kept_serving_at: None,
@@ -194,13 +200,21 @@ impl Tracker {
     pub fn observe(&mut self, view: View) {
         debug_assert!(view.now >= self.view.now, "the view is older than the previous one");
         let was_paused = self.is_expired(view.now);
+        let has_lost_peer = view.reachable_peers < self.view.reachable_peers;
         self.view = view;
         self.gaps.retain(|name, _| self.view.origins.contains_key(name));
+        for name in self.absences.keys().filter(|name| !self.view.origins.contains_key(*name)) {
+            self.assumed_writes.end_absence(name);
+        }
         self.absences.retain(|name, _| self.view.origins.contains_key(name));
         if was_paused || !self.view.has_majority {
             self.interrupt();
         }
         self.open_gaps();
+        for (name, _) in self.view.origins.iter().filter(|(_, origin)| origin.is_reachable) {
+            self.assumed_writes.record_contact(name, self.view.now);
+        }
+        self.assumed_writes.observe(&self.absences, has_lost_peer);
         self.replace_lost_origins();
         self.await_relays_of_new_losses();
         if self.view.origins.is_empty() {
@@ -310,6 +324,9 @@ impl Tracker {
         let origins = reports.origins.iter();
         let lacking = origins.filter(|(_, reports)| !reports.iter().any(|it| it.has_majority));
         self.without_majority = lacking.map(|(name, _)| name.clone()).collect();
+        if self.is_interrupted {
+            reports.peers.iter().for_each(|peer| self.adopt_absences(peer, reports.asked_at));
+        }
         reports.peers.iter().for_each(|peer| self.adopt(peer, reports.asked_at));
         for (name, of_origin) in &reports.origins {
             of_origin
@@ -319,6 +336,16 @@ impl Tracker {
         }
         if !self.currency.serves() {
             self.decide(reports);
+        }
+    }
+
+    /// Learns from a peer which writes this node may have received for absent regions before it restarted.
+    fn adopt_absences(&mut self, peer: &CurrencyReport, asked_at: Duration) {
+        for (absentee, ages_ms) in &peer.possibly_missed_age_ms {
+            if !ages_ms.is_empty() && self.view.origins.contains_key(absentee) {
+                self.absences.entry(absentee.clone()).or_insert(asked_at);
+                self.assumed_writes.adopt(absentee, ages_ms, asked_at);
+            }
         }
     }
 
@@ -383,12 +410,13 @@ impl Tracker {
         let origin = self.view.origins.get(name);
         let is_back = origin.is_some_and(|origin| origin.is_reachable && !origin.is_mostly_absent);
         let is_recent = self.gaps.get(name).is_none_or(|gap| asked_at >= gap.renewed_at);
-        let missed = self.writes_missed_by(name);
+        let missed = self.missed_ages_ms(name, asked_at);
         let has_caught_up = |report: &CurrencyReport| {
             report.currency.serves() && missed.keys().all(|it| !report.gaps.contains_key(it))
         };
         if is_back && is_recent && reports.iter().any(has_caught_up) {
             self.absences.remove(name);
+            self.assumed_writes.end_absence(name);
         }
     }
 
@@ -474,28 +502,33 @@ impl Tracker {
         }
     }
 
-    /// The time of the last write of each region, among those that this node has seen while `absentee` was away.
-    fn writes_missed_by(&self, absentee: &str) -> BTreeMap<String, Duration> {
+    /// The age of the last write of each region, among those that this node has seen or assumes while `absentee` was away.
+    fn missed_ages_ms(&self, absentee: &str, now: Duration) -> BTreeMap<String, u64> {
         let Some(since) = self.absences.get(absentee) else { return BTreeMap::new() };
         let others = self.view.origins.iter().filter(|(name, _)| *name != absentee);
         let received = others.map(|(name, origin)| (name, origin.last_change));
-        let writes = received.chain([(&self.view.name, self.view.last_write)]);
-        writes.filter_map(|(name, at)| Some((name.clone(), at.filter(|at| at >= since)?))).collect()
+        let mut ages = self.assumed_writes.ages_ms(absentee, now);
+        for (name, at) in received.chain([(&self.view.name, self.view.last_write)]) {
+            let Some(at) = at.filter(|at| at >= since) else { continue };
+            let known = ages.entry(name.clone()).or_insert(u64::MAX);
+            *known = elapsed_ms(at, now).min(*known);
+        }
+        ages
     }
 
     /// The response to a node of the region `requester`.
     pub fn report(&self, requester: &str, now: Duration) -> CurrencyReport {
-        let age_ms =
-            |at: Duration| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
         let gaps = self.gaps.iter().map(|(name, gap)| {
             let report = GapReport {
-                request_age_ms: gap.last_request.map(age_ms),
+                request_age_ms: gap.last_request.map(|at| elapsed_ms(at, now)),
                 is_required: gap.is_required,
                 is_reachable: self.view.origins[name].is_reachable,
             };
             (name.clone(), report)
         });
-        let missed = self.writes_missed_by(requester).into_iter();
+        let possibly_missed = self.absences.iter().map(|(name, since)| {
+            (name.clone(), self.assumed_writes.possible_ages_ms(name, *since, now))
+        });
         CurrencyReport {
             currency: self.currency,
             has_majority: self.view.has_majority,
@@ -503,7 +536,8 @@ impl Tracker {
             is_awaiting: !self.awaited_origins().is_empty(),
             has_kept_serving: self.kept_serving_at.is_some(),
             gaps: gaps.collect(),
-            missed_age_ms: missed.map(|(name, at)| (name, age_ms(at))).collect(),
+            missed_age_ms: self.missed_ages_ms(requester, now),
+            possibly_missed_age_ms: possibly_missed.collect(),
         }
     }
 
@@ -539,4 +573,8 @@ impl Tracker {
             gap_age: opened_at.map_or(Duration::ZERO, |at| self.view.now.saturating_sub(at)),
         }
     }
+}
+
+fn elapsed_ms(since: Duration, now: Duration) -> u64 {
+    u64::try_from(now.saturating_sub(since).as_millis()).unwrap_or(u64::MAX)
 }

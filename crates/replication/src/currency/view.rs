@@ -52,12 +52,15 @@ impl Viewer {
             origins.insert(name.clone(), origin);
         }
         let record = global.regions().get(own);
+        let peers = global.nodes_of(own).filter(|(id, _)| *id != node.id());
+        let reachable_peers = peers.filter(|(id, _)| is_reachable(node, *id)).count();
         View {
             now: state.now(),
             name: own.to_owned(),
             number: record.map_or(u16::MAX, |it| it.id.number),
             has_majority: origins.is_empty()
                 || hears_majority(replication, node.hosting.group(GroupId::Region)),
+            reachable_peers,
             takes_traffic: record.is_some_and(|it| it.takes_traffic()),
             is_lost: record.is_some_and(|it| it.status == RegionStatus::Lost),
             last_request: activity.request.map(since_start),

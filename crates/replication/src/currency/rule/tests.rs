@@ -12,6 +12,7 @@ struct Region {
     last_write: Option<Duration>,
     received: BTreeMap<usize, Duration>,
     heard: BTreeMap<usize, Duration>,
+    reachable_peers: usize,
 }
 
 struct Cluster {
@@ -71,6 +72,7 @@ impl Cluster {
             name: NAMES[at].to_owned(),
             number: at as u16,
             has_majority: !self.without_majority.contains(&at),
+            reachable_peers: region.reachable_peers,
             takes_traffic: !self.lost.contains(&at),
             is_lost: self.lost.contains(&at),
             last_request: region.last_write,
@@ -82,6 +84,16 @@ impl Cluster {
     fn crash(&mut self, at: usize) {
         self.down.insert(at);
         self.regions[at] = Region::default();
+    }
+
+    /// Restarts a node beside a peer that keeps running, and that has received no change itself.
+    fn restart_beside_peer(&mut self, at: usize) {
+        self.regions[at].received.clear();
+        self.observe(at);
+        let peers = vec![self.tracker(at).report(NAMES[at], self.now)];
+        let mut restarted = Tracker::new(self.stale_wait, self.view(at));
+        restarted.receive(&Reports { asked_at: self.now, peers, ..Reports::default() });
+        self.regions[at].tracker = Some(restarted);
     }
 
     fn run(&mut self, seconds: u32) -> &mut Self {
@@ -236,6 +248,58 @@ fn a_current_region_vouches_for_a_third_one_unless_that_wrote_meanwhile() {
         cluster.run(10).down.remove(&0);
         assert_eq!(cluster.run(60).states(), expected, "writer {writer}");
     }
+}
+
+#[test]
+fn a_survivor_that_lost_its_record_of_a_dead_regions_writes_does_not_vouch_for_it() {
+    for case in ["rolling restart", "stopped node", "restart before the death"] {
+        let mut cluster = Cluster::new(3);
+        cluster.regions[1].reachable_peers = 2;
+        cluster.crash(0);
+        cluster.writers.insert(2);
+        cluster.run(10).writers.clear();
+        if case == "restart before the death" {
+            cluster.crash(1);
+            cluster.down.remove(&1);
+        }
+        cluster.run(5).crash(2);
+        cluster.run(5);
+        if case == "rolling restart" {
+            for _ in 0..3 {
+                cluster.restart_beside_peer(1);
+                cluster.run(5);
+            }
+        } else if case == "stopped node" {
+            cluster.regions[1].reachable_peers = 1;
+            cluster.regions[1].received.clear();
+        }
+        assert_eq!(cluster.run(5).states(), "-C-", "{case}");
+        cluster.down.remove(&0);
+        assert_eq!(cluster.run(60).states(), "BC-", "{case}");
+        cluster.lost.insert(2);
+        assert_eq!(cluster.run(1).states(), "CC-", "{case}");
+    }
+}
+
+#[test]
+fn a_restarted_survivor_vouches_for_a_region_that_died_before_the_absence() {
+    let mut cluster = Cluster::new(3);
+    cluster.writers.insert(2);
+    cluster.run(5).crash(2);
+    cluster.run(5).crash(0);
+    cluster.run(5).restart_beside_peer(1);
+    cluster.run(5).down.remove(&0);
+    assert_eq!(cluster.run(1).states(), "CC-");
+}
+
+#[test]
+fn a_staggered_cold_start_beside_a_dead_region_ends_with_both_regions_serving() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|at| cluster.crash(at));
+    cluster.run(5).down.remove(&1);
+    assert_eq!(cluster.run(15).states(), "-S-");
+    cluster.down.remove(&0);
+    assert_eq!(cluster.run(1).states(), "SS-");
 }
 
 #[test]
