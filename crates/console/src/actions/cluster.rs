@@ -45,7 +45,8 @@ pub fn mark_lost(visit: &PageRequest) -> Result<Plan, Refusal> {
     if is_without_majority {
         words.push("--without-majority");
         warnings.push(format!(
-            "The other regions have no majority without {region}. If any of its nodes still runs, the cluster splits in two."
+            "The other regions have no majority without {region}. If any of its nodes still runs, the cluster splits in two. \
+             Changes to access keys, plans and settings that only {region} has are discarded."
         ));
     }
     if is_forced {

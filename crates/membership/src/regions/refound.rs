@@ -106,6 +106,21 @@ impl RegionOperations {
         Err(AdminError::Unavailable(text))
     }
 
+    /// What the operator must repeat after [`Self::refound`]. A repeated command warns too, because the response to the
+    /// first may have been an error.
+    pub fn refounding_warning(&self, region: &str) -> Option<String> {
+        let is_recreated = !self.node.identity_file.global_group().is_first();
+        is_recreated.then(|| {
+            format!(
+                "recreating the global group discards the administrative changes that {own} had not received from \
+                 {region}, including all that were made while {own} was down or cut off. Repeat any such change to \
+                 users, access keys, backup plans, triggers, region states, or the replicas and settings of global \
+                 tables. An access key that was deleted during that time is valid again",
+                own = self.node.options.region
+            )
+        })
+    }
+
     /// If the command was interrupted before the node that bootstraps this node's group had entered
     /// it, makes that node enter it now.
     async fn resume_bootstrap(&self, own: &GlobalGroup, survey: &Survey) -> bool {

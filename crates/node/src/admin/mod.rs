@@ -253,10 +253,14 @@ impl AdminBackend for Node {
             }
             AdminCall::FinalizeUpgrade => self.upgrade.finalize_upgrade().await?.to_json(),
             AdminCall::RegionFail { region, override_epoch, without_majority, force } => {
+                let mut warning = None;
                 if without_majority {
                     self.regions.refound(&region, force).await?;
+                    warning = self.regions.refounding_warning(&region);
                 }
-                self.regions.region_fail(&region, override_epoch, force).await?.to_json()
+                let mut failed = self.regions.region_fail(&region, override_epoch, force).await?;
+                failed.warnings.extend(warning);
+                failed.to_json()
             }
             AdminCall::RegionRestore { region, force } => {
                 self.replication.fail_back(&region, force).await?.to_json()

@@ -38,7 +38,7 @@ pub enum RegionCommand {
         #[arg(long, value_name = "EPOCH")]
         override_epoch: Option<u64>,
         /// Proceed even if the global group has lost its majority with the region; the group is
-        /// recreated.
+        /// recreated, which discards the changes to access keys, plans and settings that only that region has.
         #[arg(long)]
         without_majority: bool,
         /// Proceed even if the region responds, or the one to reactivate is Lost or not current. With

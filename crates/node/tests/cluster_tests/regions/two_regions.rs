@@ -166,7 +166,10 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
         eventually("a node knows", is_lost).await;
     }
     let group = survivor.context.identity_file.global_group();
-    assert_eq!(survivor.call(fail("region-1")).await.unwrap()["state"], "Lost");
+    let repeated = survivor.call(fail("region-1")).await.unwrap();
+    assert_eq!(repeated["state"], "Lost");
+    let warnings = repeated["warnings"].to_string();
+    assert!(warnings.contains("discards the administrative changes"), "{repeated}");
     assert_eq!(
         survivor.context.identity_file.global_group(),
         group,
