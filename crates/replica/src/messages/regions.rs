@@ -192,6 +192,9 @@ pub struct GapReport {
     pub is_required: bool,
     /// Whether the node reaches the other region.
     pub is_reachable: bool,
+    /// Whether the node has confirmed that the other region is Lost, and no longer waits for it.
+    #[serde(default)]
+    pub is_confirmed_lost: bool,
 }
 
 /// A table of another region.

@@ -429,7 +429,13 @@ impl Tracker {
                 !self.gaps.contains_key(other) && best(other) == Some(Currency::Current)
             })
         };
-        let is_complete = self.awaited_origins().is_empty();
+        // Once this node has confirmed such a loss, it awaits the relay.
+        let is_lost_elsewhere = |name: &String| {
+            let mut serving = reports.origins.values().flatten().filter(|it| it.is_serving());
+            serving.any(|it| it.gaps.get(name).is_some_and(|gap| gap.is_confirmed_lost))
+        };
+        let must_confirm = self.is_interrupted && self.open_gap_names().any(is_lost_elsewhere);
+        let is_complete = self.awaited_origins().is_empty() && !must_confirm;
         if is_complete && (!self.is_interrupted || self.open_gap_names().all(is_covered)) {
             return self.serve(Currency::Current);
         }
@@ -519,10 +525,12 @@ impl Tracker {
     /// The response to a node of the region `requester`.
     pub fn report(&self, requester: &str, now: Duration) -> CurrencyReport {
         let gaps = self.gaps.iter().map(|(name, gap)| {
+            let origin = &self.view.origins[name];
             let report = GapReport {
                 request_age_ms: gap.last_request.map(|at| elapsed_ms(at, now)),
                 is_required: gap.is_required,
-                is_reachable: self.view.origins[name].is_reachable,
+                is_reachable: origin.is_reachable,
+                is_confirmed_lost: origin.is_lost && origin.is_excused,
             };
             (name.clone(), report)
         });

@@ -23,6 +23,8 @@ struct Cluster {
     isolated: BTreeSet<usize>,
     without_majority: BTreeSet<usize>,
     lost: BTreeSet<usize>,
+    /// The regions that have not confirmed the global state.
+    unconfirmed: BTreeSet<usize>,
     writers: BTreeSet<usize>,
     /// While it is set, no proof succeeds.
     has_backlog: bool,
@@ -38,6 +40,7 @@ impl Cluster {
             isolated: BTreeSet::new(),
             without_majority: BTreeSet::new(),
             lost: BTreeSet::new(),
+            unconfirmed: BTreeSet::new(),
             writers: BTreeSet::new(),
             has_backlog: false,
         };
@@ -63,7 +66,7 @@ impl Cluster {
             is_mostly_absent: is_absent(other) || self.without_majority.contains(&other),
             is_reachable: self.links(at, other),
             is_lost: self.lost.contains(&other),
-            is_excused: self.lost.contains(&other),
+            is_excused: self.lost.contains(&other) && !self.unconfirmed.contains(&at),
             covered_by: others().filter(|it| *it != other).map(|it| NAMES[it].to_owned()).collect(),
             last_change: region.received.get(&other).copied(),
         };
@@ -334,6 +337,26 @@ fn after_a_cold_start_the_writes_of_a_lost_region_are_awaited_from_the_survivor(
         cluster.has_backlog = false;
         assert_eq!(cluster.run(1).states(), "CC-");
     }
+}
+
+#[test]
+fn a_region_that_returns_before_it_has_confirmed_a_loss_still_awaits_the_relay() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|at| cluster.crash(at));
+    cluster.lost.insert(2);
+    cluster.run(5).down.remove(&1);
+    assert_eq!(cluster.run(15).states(), "-S-");
+    cluster.lost.insert(0);
+    assert_eq!(cluster.run(1).states(), "-C-");
+    cluster.lost.remove(&0);
+    cluster.unconfirmed.insert(0);
+    cluster.down.remove(&0);
+    assert_eq!(cluster.run(30).states(), "BC-");
+    cluster.has_backlog = true;
+    cluster.unconfirmed.clear();
+    assert_eq!(cluster.run(5).states(), "BC-");
+    cluster.has_backlog = false;
+    assert_eq!(cluster.run(1).states(), "CC-");
 }
 
 #[test]
