@@ -1,7 +1,7 @@
 //! The writes that an absent region may have missed, although no running node remembers them.
 //!
-//! Only the node that receives a change records it, and only in memory. When such a record may be gone, every origin that
-//! was reachable during the absence is assumed to have written.
+//! Only the node that receives a change records it, and only in memory. When such a record may be gone, every region that
+//! was reachable during the absence is assumed to have written. That includes this node's region while it has a majority.
 //!
 //! Tested by `rule/tests.rs`.
 
@@ -13,7 +13,7 @@ type WriteTimes = BTreeMap<String, i64>;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct AssumedWrites {
-    /// When each origin was last reachable.
+    /// When each origin was last reachable, and when this node's region last had a majority.
     last_contact: BTreeMap<String, Duration>,
     /// The regions whose absence began before this node started.
     absent_at_start: BTreeSet<String>,
@@ -33,8 +33,7 @@ impl AssumedWrites {
                 self.absent_at_start.insert(absentee.clone());
             }
             if has_lost_peer {
-                let times = self.possible_writes(absentee, *since);
-                self.by_absentee.insert(absentee.clone(), times);
+                self.assume(absentee, *since, &BTreeSet::new());
             }
             if self.absent_at_start.contains(absentee) {
                 let times = self.by_absentee.entry(absentee.clone()).or_default();
@@ -43,6 +42,13 @@ impl AssumedWrites {
                 }
             }
         }
+    }
+
+    /// Assumes that `absentee` lacks writes of every region that has been reachable since `since`, apart from `exempt`.
+    pub(super) fn assume(&mut self, absentee: &str, since: Duration, exempt: &BTreeSet<String>) {
+        let mut possible = self.possible_writes(absentee, since);
+        possible.retain(|origin, _| !exempt.contains(origin));
+        self.by_absentee.entry(absentee.to_owned()).or_default().extend(possible);
     }
 
     pub(super) fn end_absence(&mut self, absentee: &str) {

@@ -7,10 +7,13 @@
 //!
 //! - After an interruption of the region, every origin has a gap until it is proven, here or on another node of the region.
 //! - A region that learns of a loss before it is current awaits the survivors' relay of that origin's writes.
-//! - A node that may have lost the record of an origin's writes reports that the origin wrote.
+//! - A node that may have lost the record of an origin's writes reports that the origin wrote. The same holds for
+//!   the writes of its own region.
 //! - A region that has kept serving during a gap does not stop when the origin returns.
 //! - A region stops waiting after at most twice the configured time, unless a reachable region serves in its place or
 //!   the configuration requires an operator.
+//!
+//! Size: the transitions of one state machine, which must be read together.
 //!
 //! Tested by `rule/tests.rs`, and by the simulation's `stale-regions` and `liveness`.
 
@@ -214,6 +217,9 @@ impl Tracker {
         for (name, _) in self.view.origins.iter().filter(|(_, origin)| origin.is_reachable) {
             self.assumed_writes.record_contact(name, self.view.now);
         }
+        if self.view.has_majority {
+            self.assumed_writes.record_contact(&self.view.name, self.view.now);
+        }
         self.assumed_writes.observe(&self.absences, has_lost_peer);
         self.replace_lost_origins();
         self.await_relays_of_new_losses();
@@ -324,7 +330,8 @@ impl Tracker {
         let origins = reports.origins.iter();
         let lacking = origins.filter(|(_, reports)| !reports.iter().any(|it| it.has_majority));
         self.without_majority = lacking.map(|(name, _)| name.clone()).collect();
-        if self.is_interrupted {
+        let was_interrupted = self.is_interrupted;
+        if was_interrupted {
             reports.peers.iter().for_each(|peer| self.adopt_absences(peer, reports.asked_at));
         }
         reports.peers.iter().for_each(|peer| self.adopt(peer, reports.asked_at));
@@ -336,6 +343,20 @@ impl Tracker {
         }
         if !self.currency.serves() {
             self.decide(reports);
+        }
+        if was_interrupted && self.currency.serves() {
+            self.record_unobserved_absences(reports);
+        }
+    }
+
+    /// An origin that is still catching up when this node's interruption ends may have been away during it.
+    fn record_unobserved_absences(&mut self, reports: &Reports) {
+        for (name, of_origin) in &reports.origins {
+            let is_serving = of_origin.iter().any(|report| report.currency.serves());
+            if !is_serving && self.view.origins.contains_key(name) {
+                self.absences.entry(name.clone()).or_insert(reports.asked_at);
+                self.assumed_writes.assume(name, self.interrupted_at, &self.without_majority);
+            }
         }
     }
 

@@ -144,6 +144,12 @@ impl Cluster {
         }
     }
 
+    /// Completes one proof regardless of the backlog.
+    fn prove(&mut self, at: usize, origin: &str) {
+        let proof = WantedProof { origin: origin.to_owned(), needs_relays: false };
+        self.regions[at].tracker.as_mut().unwrap().record_proof(&proof, self.now);
+    }
+
     fn tracker(&self, at: usize) -> &Tracker {
         self.regions[at].tracker.as_ref().unwrap()
     }
@@ -282,6 +288,72 @@ fn a_survivor_that_lost_its_record_of_a_dead_regions_writes_does_not_vouch_for_i
         cluster.lost.insert(2);
         assert_eq!(cluster.run(1).states(), "CC-", "{case}");
     }
+}
+
+#[test]
+fn a_partitioned_region_awaits_the_writes_that_the_survivor_has_forgotten() {
+    for case in ["full restart", "rolling restart", "stopped node"] {
+        let mut cluster = Cluster::new(2);
+        cluster.regions[1].reachable_peers = 2;
+        cluster.isolated.insert(0);
+        cluster.writers.insert(1);
+        cluster.run(10).writers.clear();
+        cluster.regions[1].last_write = None;
+        if case == "full restart" {
+            cluster.crash(1);
+            cluster.down.clear();
+        } else if case == "rolling restart" {
+            cluster.restart_beside_peer(1);
+        } else {
+            cluster.regions[1].reachable_peers = 1;
+        }
+        cluster.run(15).has_backlog = true;
+        cluster.isolated.clear();
+        let expected = if case == "full restart" { "BS" } else { "BC" };
+        assert_eq!(cluster.run(30).states(), expected, "{case}");
+        cluster.has_backlog = false;
+        assert_eq!(cluster.run(1).states(), "CC", "{case}");
+    }
+}
+
+#[test]
+fn an_assumed_write_does_not_stop_a_region_that_kept_serving() {
+    let mut cluster = Cluster::new(2);
+    cluster.isolated.insert(0);
+    cluster.writers.insert(0);
+    cluster.run(10).restart_beside_peer(1);
+    cluster.run(15).has_backlog = true;
+    cluster.isolated.clear();
+    assert_eq!(cluster.run(5).states(), "CB");
+}
+
+#[test]
+fn a_restart_in_a_healthy_cluster_stops_no_other_region() {
+    let mut cluster = Cluster::new(3);
+    cluster.has_backlog = true;
+    cluster.restart_beside_peer(1);
+    assert_eq!(cluster.run(1).states(), "CCC");
+    cluster.crash(1);
+    cluster.run(5).down.clear();
+    assert_eq!(cluster.run(1).states(), "CBC");
+}
+
+#[test]
+fn a_survivor_that_started_beside_a_region_that_is_catching_up_does_not_vouch_for_the_writer() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|at| cluster.crash(at));
+    cluster.down.clear();
+    cluster.has_backlog = true;
+    cluster.run(1);
+    cluster.prove(1, "a");
+    cluster.prove(1, "c");
+    cluster.prove(0, "b");
+    assert_eq!(cluster.run(1).states(), "BCB");
+    cluster.crash(2);
+    cluster.has_backlog = false;
+    assert_eq!(cluster.run(60).states(), "BC-");
+    cluster.lost.insert(2);
+    assert_eq!(cluster.run(1).states(), "CC-");
 }
 
 #[test]
