@@ -193,7 +193,7 @@ pub struct GapReport {
     /// Whether the node reaches the other region.
     pub is_reachable: bool,
     /// Whether the node has confirmed that the other region is Lost, and no longer waits for it.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_confirmed_lost: bool,
 }
 
