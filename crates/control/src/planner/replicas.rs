@@ -17,7 +17,7 @@ use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, Replica, Shares};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
-use meridian_base::TableId;
+use meridian_base::{PartitionId, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An action that a region takes for a global table.
@@ -53,6 +53,9 @@ pub struct ReadyReplicas {
     pub regional: BTreeSet<TableId>,
     /// Strong tables whose time to live is disabled, and all of whose partitions have committed that.
     pub unexpiring: Proofs,
+    /// Strong partitions that survive the loss of any region, and in which this region's next voter waits for one of
+    /// another region.
+    pub waiting_to_grow: BTreeSet<PartitionId>,
 }
 
 /// The next steps of a region.

@@ -173,8 +173,8 @@ impl LocalView<'_> {
         }
         if self.status == ReplicaStatus::Creating
             && has_ids
-            && self.has_joined(local)
-            && self.has_joined_others()
+            && self.has_joined(local, ready_replicas)
+            && self.has_joined_others(ready_replicas)
         {
             return self.report(StrongChange::Joined { region: self.region() });
         }
@@ -221,23 +221,23 @@ impl LocalView<'_> {
     }
 
     /// Whether the region has joined the tables that are converted together with this one.
-    fn has_joined_others(&self) -> bool {
+    fn has_joined_others(&self, ready_replicas: &ReadyReplicas) -> bool {
         self.strong.together.iter().all(|id| {
             self.global.strong_table(*id).is_none()
-                || self
-                    .state
-                    .table_by_id(*id)
-                    .is_some_and(|local| has_cluster_wide_ids(local) && self.has_joined(local))
+                || self.state.table_by_id(*id).is_some_and(|local| {
+                    has_cluster_wide_ids(local) && self.has_joined(local, ready_replicas)
+                })
         })
     }
 
-    fn has_joined(&self, local: &TableRecord) -> bool {
+    fn has_joined(&self, local: &TableRecord, ready_replicas: &ReadyReplicas) -> bool {
         let wanted = self.global.voters_wanted(&self.table.snapshot(), self.state.name());
         let usable = self.state.nodes().values().filter(|node| node.state.takes_replicas()).count();
         let has_voters = |id: PartitionId| {
             let record = self.state.partitions().get(&id);
-            record
-                .is_some_and(|it| (wanted.min(usable)..=wanted).contains(&it.replicas.voters.len()))
+            let fewest =
+                if ready_replicas.waiting_to_grow.contains(&id) { 1 } else { wanted.min(usable) };
+            record.is_some_and(|it| (fewest..=wanted).contains(&it.replicas.voters.len()))
         };
         local.status == TableStatus::Active && local.strong_partitions().all(has_voters)
     }

@@ -12,18 +12,33 @@
 
 use crate::context::Replication;
 use meridian_admin::backend::AdminError;
-use meridian_base::{GroupId, TableId};
+use meridian_base::{GroupId, PartitionId, TableId};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, StrongChange};
+use meridian_control::planner::Observed;
 use meridian_control::region::{self, RegionState, StrongCommand, TableRecord};
 use meridian_control::strong::{Phase, Strong};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::health::observe::{Scope, observe_region};
+use std::collections::BTreeSet;
 
 const IS_STRONG: &str = "the table is strongly consistent; while it has a majority, UpdateTable returns it to one region";
 const HAS_LEFT: &str =
     "the table is leaving the other regions for good; convert it again afterwards";
+
+/// Whether a region has a learner that has caught up, and whose promotion would give it half of the voters. The two other
+/// regions then have only one voter more than it, so none of the three has half.
+fn waits_to_grow(global: &GlobalState, region: &str, observed: &Observed) -> bool {
+    let Some(span) = &observed.span else { return false };
+    let foreign = span.foreign_voters.iter().filter_map(|voter| global.nodes().get(voter));
+    let others = BTreeSet::from_iter(foreign.map(|node| node.region.as_str()));
+    observed.configs.len() == 1
+        && others.len() == 2
+        && !others.contains(region)
+        && span.foreign_voters.len() == observed.voters().len() + 1
+        && !observed.learners.is_disjoint(&observed.caught_up)
+}
 
 /// A change of a table's consistency that is in progress, as one region sees it.
 pub struct Conversion {
@@ -147,6 +162,40 @@ impl Replication {
                 observed.configs.len() == 1 && observed.voters().iter().eq(&record.replicas.voters)
             })
         })
+    }
+
+    /// The partitions that this region is joining again, and in which its next voter needs one of another region. A node
+    /// that is down or full there must not keep this region from becoming Active.
+    pub(super) async fn partitions_waiting_to_grow(
+        &self,
+        global: &GlobalState,
+        state: &RegionState,
+    ) -> BTreeSet<PartitionId> {
+        let mut growing = Vec::new();
+        for (_, shared, strong) in global.strong_tables() {
+            let is_rejoining = strong.phase == Phase::Shared
+                && !strong.is_converting
+                && shared.status_in(state.name()) == Some(ReplicaStatus::Creating);
+            let Some(table) = state.table_by_id(shared.table).filter(|_| is_rejoining) else {
+                continue;
+            };
+            for id in table.strong_partitions() {
+                let record = state.partitions().get(&id);
+                if record.is_some_and(|it| !it.replicas.learners.is_empty()) {
+                    growing.push(id);
+                }
+            }
+        }
+        if growing.is_empty() {
+            return BTreeSet::new();
+        }
+        let scope = Scope::Some(growing.iter().copied().map(GroupId::Partition).collect());
+        let seen = observe_region(&self.node, &scope).await;
+        let is_waiting = |id: &PartitionId| {
+            let report = seen.groups.get(&GroupId::Partition(*id));
+            report.is_some_and(|(_, observed)| waits_to_grow(global, state.name(), observed))
+        };
+        growing.into_iter().filter(is_waiting).collect()
     }
 
     async fn cancel_reversal(

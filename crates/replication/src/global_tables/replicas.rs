@@ -57,6 +57,7 @@ pub async fn step(replication: &Replication, term: u64) -> bool {
         drained: drained_replicas(replication, &global, &state).await,
         regional: replication.regional_tables(&state).await,
         unexpiring: replication.unexpiring_tables(&global, &state).await,
+        waiting_to_grow: replication.partitions_waiting_to_grow(&global, &state).await,
     };
     let drains = &replication.regions.drains;
     proven.regional = drains.ready_to_end(node, &state, &proven.regional);

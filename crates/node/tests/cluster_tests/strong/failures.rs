@@ -140,6 +140,39 @@ async fn two_regions_shrink_and_grow_together_beside_a_single_voter() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rebuilt_region_joins_although_another_region_offers_no_voter_to_grow_with() {
+    let _permit = super::admit_large_cluster().await;
+    let mut cluster = start(&[1, 1, 2, 3, 3], |_| ()).await;
+    convert(&cluster, cluster.node(1), &[2, 3], None).await;
+    let survivor = Arc::clone(cluster.node(1));
+    eventually("the global group survives a region", async || global_voters(&survivor.context).1)
+        .await;
+    for node in cluster.nodes.split_off(3) {
+        node.stop().await;
+    }
+    fail(&survivor, 3).await;
+    admin(&survivor, AdminCall::RegionRemove { region: region(3), force: true }).await;
+    await_voters(&cluster.nodes, [1, 1, 0]).await;
+    let first_region = cluster.nodes[..2].to_vec();
+    first_region.iter().for_each(|node| node.context.tasks.set_suspended("planner", true));
+
+    for id in [11, 12] {
+        cluster.nodes.push(empty_node(id, "region-3", &survivor).await);
+        eventually("the new node has called", async || {
+            survivor.membership.callers.lock().unwrap().contains_key(&id)
+        })
+        .await;
+    }
+    admin(&survivor, AdminCall::RegionAdd { region: region(3), rebuild: true }).await;
+    await_joined(&cluster.nodes).await;
+    put(cluster.nodes.last().unwrap(), "k", "v").await;
+
+    first_region.iter().for_each(|node| node.context.tasks.set_suspended("planner", false));
+    await_voters(&cluster.nodes, [2, 1, 2]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nine_voters_are_repaired_and_survive_a_region_and_a_node() {
     let _permit = super::admit_large_cluster().await;
     let mut cluster = start(&[1, 1, 1, 2, 2, 2, 2, 3, 3, 3], |_| ()).await;
