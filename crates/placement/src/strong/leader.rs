@@ -167,8 +167,8 @@ impl LeaderTask for StrongLeader {
         if is_in_split(&self.node, hosted.spec.partition) {
             return Ok(Some(INTERVAL));
         }
-        let maintained =
-            rt::timeout(STEP_TIMEOUT, maintain_members(&self.node, &hosted.group, strong)).await;
+        let step = maintain_members(&self.node, &hosted.group, hosted.spec.table, strong);
+        let maintained = rt::timeout(STEP_TIMEOUT, step).await;
         maintained.map_err(|late| late.to_string())?.map_err(|error| error.to_string())?;
         self.drop_abandoned_consumers().await?;
         Ok(Some(INTERVAL))

@@ -13,7 +13,7 @@
 use crate::errors::MemberError;
 use crate::planner::promotion::change_partition_voters;
 use crate::planner::promotion::refusal;
-use meridian_base::{NodeId, PartitionId};
+use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_control::global::GlobalState;
 use meridian_control::node::NodeState;
 use meridian_control::strong::{
@@ -140,10 +140,16 @@ pub(crate) async fn change_region_members(
             let third = ready_learner(node, group, |member| !after.contains(member));
             after.insert(third.ok_or(MemberError::NoThirdVoter)?);
         }
-        // A node that cannot vote may be waiting for its removal in order to rejoin.
-        let is_repair = before.difference(&after).any(|member| !can_vote(node, *member));
-        if is_shared && has_all_regions && !is_repair && begins_tie(&global, before, &after) {
-            return Err(MemberError::NoThirdVoter);
+        if is_shared && has_all_regions {
+            let leaving = before - &after;
+            // A node that cannot vote may be waiting for its removal in order to rejoin.
+            let is_repair = leaving.iter().any(|member| !can_vote(node, *member));
+            if is_repair || leaving.iter().any(|member| !takes_replicas(&global, *member)) {
+                break_new_tie(node, &global, before, &mut after);
+            }
+            if !is_repair && begins_tie(&global, before, &after) {
+                return Err(MemberError::NoThirdVoter);
+            }
         }
         // During a reversal, only the region that keeps the table may gain the majority.
         let favors_other = !is_admitted && region_with_majority(&global, &after) != keeper;
@@ -168,6 +174,39 @@ fn ready_learner(
     status.learners.iter().copied().filter(is_ready).find(is_wanted)
 }
 
+fn takes_replicas(global: &GlobalState, member: NodeId) -> bool {
+    global.nodes().get(&member).is_some_and(|it| it.state.takes_replicas())
+}
+
+/// The voter of the selected regions that is needed least. It is never the leader.
+fn spare_voter(
+    node: &NodeContext,
+    global: &GlobalState,
+    voters: &BTreeSet<NodeId>,
+    is_selected: impl Fn(&str) -> bool,
+) -> Option<NodeId> {
+    let followers = voters.iter().copied().filter(|member| *member != node.id());
+    followers
+        .filter(|member| region_of(global, *member).is_some_and(&is_selected))
+        .min_by_key(|member| (can_vote(node, *member), takes_replicas(global, *member)))
+}
+
+/// Extends a removal that cannot wait for the third region. If it would cost a region its majority, the second region
+/// gives up a voter too.
+fn break_new_tie(
+    node: &NodeContext,
+    global: &GlobalState,
+    before: &BTreeSet<NodeId>,
+    after: &mut BTreeSet<NodeId>,
+) {
+    let largest = region_with_majority(global, before);
+    if begins_tie(global, before, after)
+        && let Some(spare) = spare_voter(node, global, after, |region| Some(region) != largest)
+    {
+        after.remove(&spare);
+    }
+}
+
 /// Extends a change that would give a region too many voters. A removal also removes a voter of that region, and a
 /// promotion also promotes a caught-up learner of another region, so that the regions shrink and grow together.
 fn balance_voters(
@@ -180,20 +219,14 @@ fn balance_voters(
     let global = node.control.global_state();
     let is_removal = after.is_subset(before);
     let counts = voter_counts_by_region(&global, before);
-    let takes_replicas =
-        |member: &NodeId| global.nodes().get(member).is_some_and(|it| it.state.takes_replicas());
     while let Some(region) =
         overweight_region(&counts, &voter_counts_by_region(&global, &after), keeper)
     {
         let is_in_region = |member: &NodeId| region_of(&global, *member) == Some(region);
         let unbalanced = || MemberError::RegionMajority { region: region.to_owned() };
         if is_removal {
-            let spare =
-                after.iter().copied().filter(|member| *member != node.id() && is_in_region(member));
-            let spare = spare
-                .min_by_key(|member| (can_vote(node, *member), takes_replicas(member)))
-                .ok_or_else(unbalanced)?;
-            after.remove(&spare);
+            let spare = spare_voter(node, &global, &after, |other| other == region);
+            after.remove(&spare.ok_or_else(unbalanced)?);
         } else {
             let partner = ready_learner(node, group, |member| {
                 !is_in_region(member) && !after.contains(member)
@@ -230,6 +263,7 @@ pub async fn has_local_voters(node: &NodeContext, voters: &[NodeId]) -> bool {
 pub(super) async fn maintain_members(
     node: &NodeContext,
     group: &Group,
+    table: TableId,
     strong: &Strong,
 ) -> Result<(), ProposeError> {
     let status = group.status();
@@ -255,9 +289,14 @@ pub(super) async fn maintain_members(
     if !status.voters.iter().any(leaves) {
         return Ok(());
     }
+    let has_all_regions =
+        global.strong_table(table).is_some_and(|it| global.has_all_regions(&it.snapshot()));
     let remove = |before: &BTreeSet<NodeId>| {
         let mut after: BTreeSet<NodeId> =
             before.iter().copied().filter(|member| !leaves(member)).collect();
+        if strong.phase == Phase::Shared && has_all_regions {
+            break_new_tie(node, &global, before, &mut after);
+        }
         if !shrinks {
             after = balance_voters(node, group, before, after, strong.phase.keeper())?;
         }

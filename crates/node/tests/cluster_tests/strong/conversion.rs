@@ -1,12 +1,17 @@
 //! Conversion, its reversal, and the placement of voters and leaders.
 
-use super::{await_voters, convert, is_led_from, isolate, leaders, region, start, three_replicas};
+use super::changes::begin_conversion;
+use super::{
+    admin, await_joined, await_voters, convert, is_led_from, isolate, leaders, region, start,
+    three_replicas,
+};
 use crate::cluster_tests::harness::testing::suspend_planner;
 use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, make_table, put, strong_get,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
+use meridian_admin::backend::AdminCall;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{NodeId, PartitionId};
 use meridian_control::feature_level::FeatureLevel;
@@ -317,6 +322,37 @@ async fn the_home_keeps_its_majority_until_both_other_regions_have_a_voter() {
     tokio::join!(convert(&cluster, cluster.node(1), &[2, 3], None), observe);
     await_voters(&cluster.nodes, [3, 3, 1]).await;
     cluster.stop().await;
+}
+
+/// Takes node 3 out of the home region with this call while the third region has no voter.
+async fn shrink_home_during_conversion(call: AdminCall) {
+    let _permit = super::admit_large_cluster().await;
+    let cluster = start(&[1, 1, 1, 2, 2, 2, 3], |_| ()).await;
+    let mut remaining = cluster.nodes.clone();
+    remaining.remove(2);
+    let late = cluster.node(7);
+    late.context.tasks.set_suspended("planner", true);
+    begin_conversion(cluster.node(1)).await;
+    await_voters(&cluster.nodes, [3, 2, 0]).await;
+    if matches!(call, AdminCall::NodeRemove { .. }) {
+        cluster.node(3).context.options.switch.set(true);
+    }
+    admin(cluster.node(1), call).await;
+    await_voters(&remaining, [2, 1, 0]).await;
+    late.context.tasks.set_suspended("planner", false);
+    await_joined(&remaining).await;
+    await_voters(&remaining, [2, 2, 1]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_of_the_home_is_drained_before_the_third_region_has_a_voter() {
+    shrink_home_during_conversion(AdminCall::NodeDrain { node: 3 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_home_keeps_its_majority_when_it_loses_a_node_before_the_third_region_has_a_voter() {
+    shrink_home_during_conversion(AdminCall::NodeRemove { node: 3, force: true }).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
