@@ -1,7 +1,7 @@
 //! The leader task of a partition with a cluster-wide id. It transfers the leadership to the most suitable region,
 //! maintains the members, and drops the consumers of regions that have left.
 
-use super::members::region_of;
+use super::members::{region_of, region_that_may_lose_its_voter};
 use super::successor::{Suitability, better_regions};
 use crate::splits::procedure::is_in_split;
 use crate::strong::members::maintain_members;
@@ -59,10 +59,13 @@ impl StrongLeader {
     ) -> Option<NodeId> {
         let node = &self.node;
         let global = self.node.control.global_state();
+        let avoided =
+            region_that_may_lose_its_voter(&global, &self.hosted.group, self.hosted.spec.table);
         let regions = global.regions().iter().map(|(name, region)| {
             let suitability = match name.as_str() {
                 name if strong.phase.keeper() == Some(name) => Suitability::Keeper,
                 name if strong.is_witness(name) => Suitability::Witness,
+                name if avoided == Some(name) => Suitability::OutOfService,
                 _ if region.status.is_active() => Suitability::Active,
                 _ => Suitability::OutOfService,
             };

@@ -207,6 +207,25 @@ fn break_new_tie(
     }
 }
 
+/// The region whose only voter [`break_new_tie`] may have to remove. That voter should not lead, unless the region with
+/// the majority is out of service.
+pub(super) fn region_that_may_lose_its_voter<'g>(
+    global: &'g GlobalState,
+    group: &Group,
+    table: TableId,
+) -> Option<&'g str> {
+    let voters = BTreeSet::from_iter(group.status().voters.iter().copied());
+    let counts = voter_counts_by_region(global, &voters);
+    let largest = *majority_region(&counts).filter(|_| counts.len() == 2)?;
+    let shared = global.strong_table(table)?.snapshot();
+    let awaits_third = shared.strong.as_ref().is_some_and(|it| it.phase == Phase::Shared)
+        && global.has_all_regions(&shared);
+    if !awaits_third || !global.regions().get(largest)?.status.is_active() {
+        return None;
+    }
+    counts.into_iter().find(|(_, count)| *count == 1).map(|(region, _)| region)
+}
+
 /// Extends a change that would give a region too many voters. A removal also removes a voter of that region, and a
 /// promotion also promotes a caught-up learner of another region, so that the regions shrink and grow together.
 fn balance_voters(

@@ -11,7 +11,7 @@ const ADVANTAGE: u64 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suitability {
     Witness,
-    /// Being evacuated, evacuated, lost or recovering.
+    /// Being evacuated, evacuated, lost or recovering, or its only voter may have to leave.
     OutOfService,
     Active,
     /// The region keeps a table whose conversion is being undone.

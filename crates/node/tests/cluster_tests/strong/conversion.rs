@@ -324,6 +324,29 @@ async fn the_home_keeps_its_majority_until_both_other_regions_have_a_voter() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_voter_of_the_second_region_does_not_lead_before_the_third_has_one() {
+    let _permit = super::admit_large_cluster().await;
+    let cluster = start(&[1, 1, 2, 2, 3], |_| ()).await;
+    cluster.node(5).context.tasks.set_suspended("planner", true);
+    begin_conversion(cluster.node(1)).await;
+    await_voters(&cluster.nodes, [2, 1, 0]).await;
+    eventually("a partition is handed to the second region", async || {
+        let Some(led) = leaders(&cluster.nodes) else { return false };
+        for hosted in led[0].0.context.hosting.partitions() {
+            let second = hosted.group.status().voters.iter().copied().find(|id| id.0 > 2);
+            if let Some(to) = second.filter(|_| hosted.group.leader_term().is_some()) {
+                let timeout = std::time::Duration::from_secs(5);
+                return hosted.group.hand_over_and_wait(to, timeout).await.is_ok();
+            }
+        }
+        false
+    })
+    .await;
+    eventually("the home leads again", async || is_led_from(&cluster.nodes, &[1])).await;
+    cluster.stop().await;
+}
+
 /// Takes node 3 out of the home region with this call while the third region has no voter.
 async fn shrink_home_during_conversion(call: AdminCall) {
     let _permit = super::admit_large_cluster().await;
