@@ -281,9 +281,14 @@ impl LeaderTask for Expiry {
         let Some(attribute) = self.attribute() else {
             // Items that are written from now on get no expiry entries.
             self.swept = None;
+            self.hosted.sleep_state.set_swept_ttl(None);
             return Ok(None);
         };
         self.begin_sweep(term, &attribute).await?;
-        self.step(&attribute).await.map(Some)
+        let interval = self.step(&attribute).await?;
+        if self.sweep.is_none() {
+            self.hosted.sleep_state.set_swept_ttl(Some(attribute));
+        }
+        Ok(Some(interval))
     }
 }

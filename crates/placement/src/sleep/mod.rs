@@ -327,6 +327,9 @@ fn sleeping_state(
     let sleeping = SleepingPartition::of(&node.log, node.id(), &replica, settings, now_ms);
     let mut sleeping = sleeping?;
     sleeping.since_ms = Some(now_ms);
+    if sleeping.status.leader_term.is_some() {
+        sleeping.settings.ttl = hosted.sleep_state.ttl_for_sleep(sleeping.settings.ttl.take());
+    }
     sleeping.newest = hosted.sleep_state.newest(replica.header());
     for (region, closed) in hosted.rpo_gate.acknowledged() {
         sleeping.acknowledge(region, closed);

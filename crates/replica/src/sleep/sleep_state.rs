@@ -3,8 +3,8 @@
 use crate::sleep::closed_replicas::SleepingPartition;
 use meridian_base::Hlc;
 use meridian_partition::Header;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -14,6 +14,8 @@ pub struct SleepState {
     idle: AtomicBool,
     falling: watch::Sender<bool>,
     keepers: Arc<()>,
+    /// The time to live setting whose sweep this replica last completed; `None` if it has not led.
+    swept_ttl: Mutex<Option<Option<String>>>,
 }
 
 impl SleepState {
@@ -39,6 +41,17 @@ impl SleepState {
 
     pub fn is_kept_awake(&self) -> bool {
         Arc::strong_count(&self.keepers) > 1
+    }
+
+    /// Records that no sweep remains for this setting of the time to live.
+    pub fn set_swept_ttl(&self, attribute: Option<String>) {
+        *self.swept_ttl.lock().expect("the lock is not poisoned") = Some(attribute);
+    }
+
+    /// The time to live with which a leader falls asleep. If `current` came too late for a sweep, it is the earlier
+    /// setting, whose difference from the table's wakes the partition.
+    pub fn ttl_for_sleep(&self, current: Option<String>) -> Option<String> {
+        self.swept_ttl.lock().expect("the lock is not poisoned").clone().unwrap_or(current)
     }
 
     /// Whether the replica would sleep if its tasks were done.

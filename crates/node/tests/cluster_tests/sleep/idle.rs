@@ -272,6 +272,34 @@ async fn what_expires_in_a_table_that_slept_goes() {
     region.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_time_to_live_that_arrives_as_a_partition_closes_does_not_count_as_swept() {
+    let region = Region::start(EngineKind::Lsm).await;
+    eventually("a leader falls asleep", async || {
+        let mut has_slept = false;
+        for node in region.nodes.values() {
+            let mut led = node.context.hosting.partitions();
+            led.retain(|it| it.group.leader_term().is_some() && it.tasks.can_sleep());
+            // The pipeline receives a new setting before the sweep begins.
+            for hosted in &led {
+                hosted.settings.send_modify(|it| it.ttl = Some("at".to_owned()));
+            }
+            sleep_idle_partitions(&node.replicas, &mut Idle::default(), Duration::ZERO).await;
+            for hosted in &led {
+                if let Some(sleeping) =
+                    node.context.hosting.sleeping_partition(hosted.spec.partition)
+                {
+                    assert_eq!(sleeping.settings.ttl, None);
+                    has_slept = true;
+                }
+            }
+        }
+        has_slept
+    })
+    .await;
+    region.stop().await;
+}
+
 /// Seconds until an item expires: more than a partition stays awake for.
 const LATER_S: u64 = 2000;
 
