@@ -137,7 +137,14 @@ impl Claims {
         deletion: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<T>, E> {
         let claimed = async move {
-            let mut listed = self.list().await?;
+            let mut listed = match self.list().await {
+                Ok(listed) => listed,
+                Err(error) => {
+                    // Nothing was deleted. If this fails too, the claim ends by itself.
+                    let _ = self.store.delete(vec![self.path(own)]).await;
+                    return Err(E::from(error));
+                }
+            };
             let is_blocked = listed.iter().any(is_blocking);
             let result = if is_blocked { None } else { Some(deletion.await?) };
             // After an error the claim stays, because a deletion may still be in flight.
@@ -271,7 +278,27 @@ impl Archive {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objects::STALL_TIMEOUT;
+    use crate::store::TrafficLimits;
     use meridian_base::BackupId;
+    use object_store::ObjectStoreExt;
+    use object_store::memory::InMemory;
+    use object_store::throttle::{ThrottleConfig, ThrottledStore};
+    use std::sync::Arc;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deletion_that_fails_before_it_begins_removes_its_claim() {
+        let wait_list_per_call = Duration::from_millis(DAY_MS);
+        let config = ThrottleConfig { wait_list_per_call, ..ThrottleConfig::default() };
+        let inner = Arc::new(ThrottledStore::new(InMemory::new(), config));
+        let store = Store::new(Arc::clone(&inner) as _, TrafficLimits::new(STALL_TIMEOUT));
+        let claims = Claims { store, folder: "claims".to_owned() };
+        let own = Claim::of_deletion(Subject::Backup(BackupId(1)), 0);
+        claims.put(&own).await.unwrap();
+        let deletion = async { Ok::<(), ObjectError>(()) };
+        assert!(claims.delete_unless(&own, 0, |_| false, deletion).await.is_err());
+        assert!(inner.head(&claims.path(&own)).await.is_err());
+    }
 
     #[test]
     fn a_short_claim_holds_for_its_source_against_other_regions_for_minutes() {
