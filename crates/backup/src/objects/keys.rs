@@ -4,12 +4,14 @@
 //!
 //! - A data key's number is the minute in which it was created, and a writer that finds an existing
 //!   key there uses it. The number of a lost key is therefore never reused.
+//! - A backup, or its copy, gets another key only if its key is lost. Opening one of its objects therefore shows that
+//!   the key of all of them exists.
 //!
 //! Tested by `objects/tests.rs`.
 
 use super::{ObjectError, Objects, random_nonce, separate_damage};
 use crate::store::{Retry, StoreError, is_in_cold_storage};
-use meridian_archive::{ArchiveError, DataKey, KeyId, MasterKey, ObjectName};
+use meridian_archive::{ArchiveError, DataKey, KeyId, MasterKey, ObjectName, Subject};
 use meridian_base::boxed;
 use meridian_runtime as rt;
 use object_store::path::Path;
@@ -38,7 +40,8 @@ impl Objects {
     /// The key that seals new objects. A new key is created if the newest is too old or lost.
     pub(super) async fn current_key(&self) -> Result<DataKey, ObjectError> {
         let minute = u32::try_from(self.clock.now_ms() / 60_000).unwrap_or(u32::MAX);
-        let is_current = |number: u32| minute.saturating_sub(number) < KEY_MINUTES_MAX;
+        let is_backup = matches!(self.subject(), Subject::Backup(_));
+        let is_current = |number: u32| is_backup || minute.saturating_sub(number) < KEY_MINUTES_MAX;
         let newest = {
             let known = self.keys.lock().expect("the lock is not poisoned");
             known.last_key_value().map(|(_, key)| key.clone())

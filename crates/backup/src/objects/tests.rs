@@ -3,7 +3,7 @@
 use crate::objects::*;
 use crate::store::TrafficLimits;
 use crate::workspace::MEMORY_BYTES_DEFAULT;
-use meridian_base::TableId;
+use meridian_base::{BackupId, TableId};
 use object_store::memory::InMemory;
 use object_store::throttle::{ThrottleConfig, ThrottledStore};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,7 +31,10 @@ impl World {
 
     /// The objects as a node that was just started sees them.
     fn objects(&self, master: u8) -> Objects {
-        let subject = Subject::Table(TableId(9));
+        self.objects_of(Subject::Table(TableId(9)), master)
+    }
+
+    fn objects_of(&self, subject: Subject, master: u8) -> Objects {
         let prefix = Prefix { cluster: "c".into(), region: "r".into(), subject };
         let master = MasterKey::new([master; 32]);
         let store = Store::new(Arc::clone(&self.store) as _, TrafficLimits::new(STALL_TIMEOUT));
@@ -50,6 +53,16 @@ impl World {
 
 fn meta(at_ms: u64) -> ObjectName {
     ObjectName::Meta { at_ms }
+}
+
+#[tokio::test]
+async fn a_backup_that_is_repaired_much_later_keeps_its_only_data_key() {
+    let world = World::new();
+    let copy = || world.objects_of(Subject::Backup(BackupId(1)), 1);
+    copy().put(&meta(1), Vec::new()).await.unwrap();
+    world.pass(31);
+    copy().put(&meta(1), Vec::new()).await.unwrap();
+    assert_eq!(copy().list("keys").await.unwrap().len(), 1);
 }
 
 #[tokio::test]
