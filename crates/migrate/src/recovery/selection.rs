@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 /// Two copies count as equally complete if their `complete_ms` differ by at most this much. Both then contain the same
 /// writes of a region that had stopped replicating.
-const SAME_COMPLETENESS_MS: u64 = 5_000;
+pub(crate) const SAME_COMPLETENESS_MS: u64 = 5_000;
 /// One copy is clearly later than another if their points in time differ by more than this.
 pub(crate) const CLEARLY_LATER_MS: u64 = 60_000;
 

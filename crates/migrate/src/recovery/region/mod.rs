@@ -14,9 +14,9 @@ mod tests;
 
 use crate::recovery::connection::Nodes;
 use crate::recovery::jobs::{Job, job_request, record, remedy, run_jobs};
-use crate::recovery::report::{Outcome, time};
+use crate::recovery::report::{Outcome, restore_command, time};
 use crate::recovery::request::Request;
-use crate::recovery::selection::{CLEARLY_LATER_MS, LostCluster};
+use crate::recovery::selection::{CLEARLY_LATER_MS, LostCluster, SAME_COMPLETENESS_MS};
 use crate::recovery::source::{Source, includes_time};
 use crate::recovery::target::{Catalog, Target};
 use anyhow::anyhow;
@@ -37,6 +37,9 @@ pub(crate) async fn recover(
     let catalog = catalog_for(nodes, &plan.tables).await;
     replicas::plan_replicas(&mut plan, request, home, &catalog);
     if let Some(warning) = unrecovered_warning(source, &plan) {
+        nodes.show(&warning);
+    }
+    for warning in stranded_warnings(request, &source.entries, &plan) {
         nodes.show(&warning);
     }
     if request.is_dry_run {
@@ -161,6 +164,37 @@ fn unrecovered_warning(source: &Source, plan: &Plan<'_>) -> Option<String> {
             names.join(", ")
         )
     })
+}
+
+/// Names the histories of cut-off regions that a complete history replaces. They may have writes that it lacks.
+fn stranded_warnings(request: &Request, entries: &[Archived], plan: &Plan<'_>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for table in plan.tables.iter().filter(|_| request.vault.is_none()) {
+        let histories = Vec::from_iter(entries.iter().filter(|it| it.number == table.entry.number));
+        let is_replaced = request.at_ms().is_some()
+            && histories
+                .iter()
+                .any(|it| it.complete_ms.is_none() && includes_time(it, table.at_ms));
+        if table.entry.complete_ms.is_some() && !is_replaced {
+            continue;
+        }
+        for history in histories {
+            let Some(complete_ms) = history.complete_ms else { continue };
+            let end_ms =
+                history.latest_ms.unwrap_or_default().min(request.at_ms().unwrap_or(u64::MAX));
+            if end_ms > complete_ms.saturating_add(SAME_COMPLETENESS_MS) {
+                warnings.push(format!(
+                    "warning: table {} may lack the writes that {} acknowledged while it was cut off, after {}; restore \
+                     that history too and compare the two: `{}`",
+                    table.name,
+                    history.region,
+                    time(complete_ms),
+                    restore_command(history, None)
+                ));
+            }
+        }
+    }
+    warnings
 }
 
 fn preview(plan: &Plan<'_>) -> Vec<Value> {

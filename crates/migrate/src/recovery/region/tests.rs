@@ -273,6 +273,29 @@ fn the_history_of_a_cut_off_region_yields_to_a_complete_one_or_fails_the_dry_run
 }
 
 #[test]
+fn a_cut_off_history_that_is_passed_over_is_named() {
+    let warnings = |cut_off_until_ms: u64| {
+        let entries = [
+            Archived { complete_ms: Some(20_000), ..history(1, "t", cut_off_until_ms) },
+            in_region("s", history(1, "t", 92_000)),
+        ];
+        let table = Planned {
+            name: "t",
+            entry: &entries[1],
+            at_ms: 92_000,
+            is_separate: false,
+            is_global: true,
+            is_strong: false,
+        };
+        let plan = Plan { tables: vec![table], ..Plan::default() };
+        stranded_warnings(&everything(), &entries, &plan)
+    };
+    let named = warnings(100_000);
+    assert!(named.len() == 1 && named[0].contains("--from-region r "), "{named:?}");
+    assert!(warnings(22_000).is_empty(), "r was lost, and not cut off");
+}
+
+#[test]
 fn a_global_table_is_restored_in_one_region_only() {
     let entries = [history(1, "t", 100_000), in_region("s", history(1, "t", 99_000))];
     let catalog = |table_id: Option<u64>, at_ms| {
