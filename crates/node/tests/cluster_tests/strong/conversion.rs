@@ -257,7 +257,7 @@ async fn a_large_region_gets_no_majority_and_changes_no_foreign_member() {
         })
         .await;
     };
-    refuses(GroupChange::ChangeVoters(vec![1, 2, 3], false), "would have the majority").await;
+    refuses(GroupChange::ChangeVoters(vec![1, 2, 3], false), "would have half of the voters").await;
     refuses(GroupChange::ChangeVoters(vec![1, 4], false), "concerns another region").await;
     await_voters(&cluster.nodes, [1, 1, 1]).await;
     cluster.stop().await;
