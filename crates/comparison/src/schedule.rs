@@ -4,6 +4,7 @@
 //!
 //! - Due times derive from stored wall clock times, so a restart postpones nothing.
 //! - The comparison that has been due the longest runs first, and one that fails waits behind the others.
+//! - Requested comparisons take turns, so repeated requests starve none.
 //! - Only a comparison that began after a request satisfies it.
 //! - A comparison counts for a run only if it began after this process first heard of the run. No clock is involved.
 //! - Item keys are never stored, because the file is not encrypted.
@@ -48,6 +49,9 @@ struct Record {
     /// The number of the latest run when the last completed comparison began.
     #[serde(skip)]
     run_number: u64,
+    /// When the last attempt of this process ended, with or without success.
+    #[serde(skip)]
+    attempted_ms: Option<u64>,
 }
 
 /// An operator's run, which the node numbers from 1 in the order of arrival.
@@ -220,9 +224,9 @@ impl Schedule {
                 None => self.periodic_due_ms(record)?,
             };
             let attempt = Attempt { subject: *subject, requests: record.requests, run_number };
-            (due_ms <= now_ms).then_some((due_ms, attempt))
+            (due_ms <= now_ms).then_some(((due_ms, record.attempted_ms), attempt))
         });
-        due.min_by_key(|(due_ms, _)| *due_ms).map(|(_, attempt)| attempt)
+        due.min_by_key(|(order, _)| *order).map(|(_, attempt)| attempt)
     }
 
     pub fn finish(
@@ -245,6 +249,7 @@ impl Schedule {
                     difference,
                     failure: None,
                     run_number: attempt.run_number,
+                    attempted_ms: Some(now_ms),
                 };
                 self.is_unsaved = true;
             }
@@ -254,6 +259,7 @@ impl Schedule {
                 let backoff_ms =
                     doubled.min(BACKOFF_MS_MAX).min(self.interval_ms.unwrap_or(u64::MAX));
                 record.failure = Some(Failure { error, at_ms: now_ms, backoff_ms });
+                record.attempted_ms = Some(now_ms);
             }
         }
     }
@@ -326,6 +332,20 @@ mod tests {
         assert_eq!(other.subject.partition, 17);
         schedule.finish(other, Ok(None), WEEK_MS);
         assert_eq!([1, 2].map(|weeks| schedule.summary(weeks * WEEK_MS, false).overdue), [0, 1]);
+    }
+
+    #[test]
+    fn repeated_requests_starve_no_comparison() {
+        for outcome in [Ok(None), Err("down".to_owned())] {
+            let mut schedule = weekly(None, 0);
+            let partitions = [1, 2, 3, 4].map(|now_ms| {
+                schedule.request(None);
+                let attempt = schedule.next_due(now_ms).unwrap();
+                schedule.finish(attempt, outcome.clone(), now_ms);
+                attempt.subject.partition
+            });
+            assert_eq!(partitions, [16, 17, 16, 17]);
+        }
     }
 
     #[test]
