@@ -77,17 +77,19 @@ case $1 in
 *) echo {folder}/lib ;;
 esac
 """
-    for name, script in {"rustc": rustc, "llvm-profdata": "#!/bin/sh\necho 'LLVM version 14.0.6'\n"}.items():
+    scripts = {"compiler": rustc, "llvm-profdata": "#!/bin/sh\necho 'LLVM version 14.0.6'\n"}
+    for name, script in scripts.items():
         (folder / name).write_text(script)
         (folder / name).chmod(0o755)
     # Cargo must keep the real compiler, so only the built xtask gets the other one.
-    runner = f'target."cfg(all())".runner = ["env", "RUSTC={folder}/rustc"]'
+    runner = f'target."cfg(all())".runner = ["env", "RUSTC={folder}/compiler"]'
     command = ["cargo", "--config", runner, "xtask", "dist", "--pgo", "--only=wheel", "--out", folder / "out"]
     message = failure(command, PATH=f"{folder}:{os.environ['PATH']}")
     assert "requires llvm-profdata of LLVM 99" in message and "rustup component add llvm-tools" in message
     assert not (folder / "out").exists()
 
 
+@pytest.mark.soak(minutes=3)
 @pytest.mark.requires("wrk")
 def test_the_training_load_of_pgo_runs(program):
     assert "saturating puts" in run("python3", ROOT / "tests/bench/train.py", program)
