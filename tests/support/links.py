@@ -9,7 +9,8 @@ import subprocess
 import threading
 import time
 
-from support.meridian import call, free_ports, get, insist, until
+from support.meridian import call, free_ports, get, until
+from support.servers import add_replica
 
 # What a read takes at once.
 CHUNK = 16 * 1024
@@ -241,11 +242,7 @@ cluster_secret_file = "{self.secret}"
         for region in regions:
             # A node is ready before its handshakes with distant regions have finished.
             until(f"node 1 is connected to {region}", lambda region=region: self.is_connected(1, region))
-            change = {"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
-            insist(first, "UpdateTable", change)
-
-            def is_active(region=region):
-                replicas = call(first, "DescribeTable", {"TableName": table})["Table"].get("Replicas", [])
-                return (region, "ACTIVE") in ((one["RegionName"], one["ReplicaStatus"]) for one in replicas)
-
-            until(f"the replica of {region} is active", is_active, 120)
+            add_replica(first, region, table)
+            # The region learns after the others that its backfill has ended.
+            endpoint, scan = self.endpoint(self.of(region)[0]), {"TableName": table, "Limit": 1}
+            until(f"{region} serves the table", lambda at=endpoint, it=scan: call(at, "Scan", it), 120)

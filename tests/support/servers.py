@@ -314,10 +314,19 @@ founded = Cluster.start
 
 def add_replica(endpoint, region, table=TABLE):
     update = {"TableName": table, "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
-    until(f"{region} gets a replica", lambda: call(endpoint, "UpdateTable", update))
 
-    def is_active():
+    def status():
         replicas = call(endpoint, "DescribeTable", {"TableName": table})["Table"].get("Replicas", [])
-        return any((one["RegionName"], one["ReplicaStatus"]) == (region, "ACTIVE") for one in replicas)
+        return next((one["ReplicaStatus"] for one in replicas if one["RegionName"] == region), None)
 
-    until(f"the replica in {region} is active", is_active)
+    def request():
+        try:
+            return call(endpoint, "UpdateTable", update)
+        except Failed as failed:
+            # An earlier attempt may have succeeded without a response.
+            if "already exists" in failed.body and status() in ("CREATING", "ACTIVE"):
+                return True
+            raise
+
+    until(f"{region} gets a replica", request)
+    until(f"the replica in {region} is active", lambda: status() == "ACTIVE", 120)

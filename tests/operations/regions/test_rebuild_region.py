@@ -16,6 +16,7 @@ import pytest
 
 from support.meridian import Failed, create_table, insist, playground, until
 from support.operations import router_region
+from support.servers import add_replica
 from support.servers import new_nodes
 
 REGIONS = "us-east-1,eu-west-1,ap-northeast-1"
@@ -65,8 +66,7 @@ def test_rebuild_region(program, folder):
         cluster, router = f"{folder}/play/cluster.json", known["router"]
         create_table(router, "music")
         for region in REGIONS.split(",")[1:]:
-            change = {"TableName": "music", "ReplicaUpdates": [{"Create": {"RegionName": region}}]}
-            insist(router, "UpdateTable", change)
+            add_replica(router, region, "music")
             until(f"{region} is filled", lambda: is_active(router, "music"))
         writers = Writers(router)
         time.sleep(3)
