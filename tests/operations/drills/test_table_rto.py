@@ -91,7 +91,8 @@ def test_a_drill_measures_each_table(program, folder, fault, seconds=20):
 
 @pytest.mark.soak(minutes=3)
 def test_a_drill_counts_the_stranded_writes_of_an_automatic_failback(program, folder):
-    # The second step gives the cluster time to fail the region back. The second trial begins at the resulting epoch.
+    # The second step gives the cluster time to fail the region back. The second trial begins at the
+    # resulting epoch.
     scenario = folder / "scenario.toml"
     scenario.write_text(
         '[[step]]\nfault = "isolate"\nfor = "25s"\n'

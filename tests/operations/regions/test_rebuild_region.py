@@ -16,8 +16,7 @@ import pytest
 
 from support.meridian import Failed, create_table, insist, playground, until
 from support.operations import router_region
-from support.servers import add_replica
-from support.servers import new_nodes
+from support.servers import add_replica, new_nodes
 
 REGIONS = "us-east-1,eu-west-1,ap-northeast-1"
 
