@@ -33,7 +33,7 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for which an operator action of a scenario is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest time for which the search for automatic failbacks delays a step.
-const FAILBACK_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+const FAILBACK_SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Routers have followed a planned move this long after its command has returned.
 const MOVE_SETTLE_TIME: Nanos = 2 * SECOND;
