@@ -6,6 +6,7 @@ use crate::Shared;
 use crate::nodes::node_admin::NodeAdmin;
 use crate::steering::records;
 use http::HeaderValue;
+use meridian_admin::client::CallError;
 use meridian_config::RouterConfig;
 use meridian_routing::fencing::{Hold, Tokens};
 use meridian_routing::forwarding::{self, RESEND_INTERVAL_MAX};
@@ -113,6 +114,8 @@ pub(crate) async fn request(shared: Arc<Shared>) {
         match client.post(&format!("/admin/region/{name}/handover"), &json!({"token": token})).await
         {
             Ok(_) => _ = shared.last_held.send_replace(Some(Instant::now())),
+            // The request was not sent and held no traffic, so the remaining nodes are tried at once.
+            Err(CallError::Unreachable { .. }) if !turn.is_multiple_of(endpoints.len()) => {}
             Err(error) => {
                 tracing::warn!(region = name, %error, "cannot return to the preferred region yet");
                 await_handover_backoff(&shared, backoff).await;

@@ -47,6 +47,22 @@ async fn a_held_write_goes_to_the_preferred_region_after_the_requested_handover(
 }
 
 #[tokio::test]
+async fn unreachable_nodes_do_not_delay_the_request_for_a_handover() {
+    let world = World::start(|config| {
+        tolerate_pauses(config);
+        // A backoff after each of these would outlast the test.
+        let dead = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+        config.regions[1].admin_endpoints.splice(..0, (0..6).map(|_| dead.into()));
+    })
+    .await;
+    record(&world, "Evacuated", 3, json!({"epoch": 7}));
+    world.until(|status| status["region"] == "b" && status["fencing_tokens"] == "a=7").await;
+    record(&world, "Active", 5, json!({"epoch": 7}));
+    let is_requested = |node: &FakeNode| node.script.handover_requests.load(Ordering::SeqCst) > 0;
+    until(|| world.nodes.iter().any(is_requested)).await;
+}
+
+#[tokio::test]
 async fn a_fence_without_an_outcome_causes_no_outage() {
     let world = refused("fence").await;
     let (status, node) = world.ask("PutItem").await;
