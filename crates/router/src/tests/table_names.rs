@@ -102,8 +102,8 @@ async fn a_restarted_router_does_not_delete_the_next_replica_either() {
         node.script.denies_deletions.store(true, Ordering::SeqCst);
     }
     list(&world.nodes[..2], &[]);
-    let saved = |region: &str| state_file::read(&file).tables.get(region).map(|names| names.len());
-    world.until(|_| saved("a") == Some(0) && saved("b") == Some(1)).await;
+    let removed = || state_file::read(&file).removed_tables.remove("a").unwrap_or_default();
+    world.until(|_| removed().contains("global")).await;
     restart(&mut world).await;
     assert_eq!(call(&world, Operation::DeleteTable, named("global")).await, "400 router");
 }
