@@ -205,6 +205,22 @@ fn the_worse_of_a_monitor_and_the_record_of_the_same_outage_counts() {
 }
 
 #[test]
+fn a_monitor_does_not_outrank_an_undecided_record_of_the_same_outage() {
+    let is_strictly_ready = |at_most_ms: u64| {
+        let mut case = Case::global("ab");
+        set_objective(&mut case, Some(5_000), None);
+        case.add_run("a", 700);
+        case.evidence.measurements[0].at_ms = 101_000;
+        let mut record = outage(100_000, 0);
+        record.tables[0].rto_ms = Figure::AtMost { value: at_most_ms };
+        add_outages(&mut case, vec![record]);
+        case.loss("a").is_strictly_ready()
+    };
+    assert!(is_strictly_ready(2_000));
+    assert!(!is_strictly_ready(8_000));
+}
+
+#[test]
 fn an_outage_that_ended_before_the_marking_proves_no_failover_of_a_write_region() {
     let after = |write_region: Option<&str>, records: Vec<OutageRecord>| {
         let mut case = Case::global("abc").automatic();

@@ -7,7 +7,7 @@
 //! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
 //! - If a table fails over only once its region is marked Lost, an outage that ended before that can only be a miss.
 //! - Only a drill, or an outage in which the region was marked Lost, clears the miss of a drill.
-//! - Among the observers of one outage, the one with the longest RTO counts.
+//! - Among the observers of one outage, a miss outranks an undecided result, which outranks a met objective.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
 //! Tested by `readiness/evidence_tests.rs`.
@@ -124,7 +124,8 @@ fn rto_of(measured: &Measurement) -> Option<Figure> {
 pub(super) fn precedence(evidence: &Evidence, measured: &Measurement) -> impl Ord + use<> {
     let began_ms = evidence.outage_of(measured).map_or(measured.at_ms, |outage| outage.began_ms);
     let rto_ms = rto_of(measured).map_or(0, |rto| rto.lower_bound());
-    (began_ms, measured.outcome == TableOutcome::NotRecovered, rto_ms)
+    let is_unproven = meets_objective(evidence, measured) != Some(true);
+    (began_ms, measured.outcome == TableOutcome::NotRecovered, is_unproven, rto_ms)
 }
 
 /// The measurement by which a table is judged. `measurements` are in the order of [`precedence`].
@@ -155,10 +156,15 @@ pub(super) fn deciding_measurement<'m>(
     newest
 }
 
+/// Returns `None` if the table has no RTO objective, or if the measurement does not decide it.
+fn meets_objective(evidence: &Evidence, measured: &Measurement) -> Option<bool> {
+    let limit_ms = evidence.objectives.get(&measured.table)?.rto_ms_max?;
+    rto_of(measured)?.meets(limit_ms)
+}
+
 fn is_miss(evidence: &Evidence, measured: &Measurement) -> bool {
-    let limit_ms = evidence.objectives.get(&measured.table).and_then(|it| it.rto_ms_max);
-    let is_within = rto_of(measured).zip(limit_ms).and_then(|(rto, ms)| rto.meets(ms));
-    is_within == Some(false) || measured.outcome == TableOutcome::NotRecovered
+    meets_objective(evidence, measured) == Some(false)
+        || measured.outcome == TableOutcome::NotRecovered
 }
 
 /// Adds the results of the recorded outages, and finds the outage of each measurement.
