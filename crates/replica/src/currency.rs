@@ -30,7 +30,7 @@ pub struct Assessment {
     pub awaited: BTreeSet<String>,
     /// The regions that are known to accept no writes, because they are Lost or Evacuated.
     pub excused: BTreeSet<String>,
-    /// The regions that were away while this one accepted writes, and have not received them yet.
+    /// The regions that were away while this one accepted writes or may have, and have not received them yet.
     pub lagging: BTreeSet<String>,
     /// The age of the oldest open gap.
     pub gap_age: Duration,

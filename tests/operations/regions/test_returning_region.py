@@ -75,6 +75,24 @@ def test_a_router_that_returns_with_its_region_loses_no_update(nodes):
 
 
 @pytest.mark.soak(minutes=1)
+def test_a_region_awaits_a_survivor_that_was_down_when_the_partition_ended(nodes):
+    increment(nodes.endpoint(1))
+    nodes.command(1, "fault", "start", "bandwidth", "--region", WEST, "--peer-region", EAST, *SLOW_LINK)
+    nodes.command(1, "fault", "start", "isolate", "--region", EAST, "--for", "20s")
+    healed_at = time.monotonic() + 20
+    for number in range(100):
+        put(nodes.endpoint(2), "stock", f"backlog{number}", size=100_000, ask=insist)
+    last = max(increment(nodes.endpoint(2)) for _ in range(50))
+    nodes.lose(2)
+    time.sleep(max(0, healed_at - time.monotonic()))
+
+    nodes.start(2)
+    until("the east awaits the backlog", lambda: currency(nodes, 1) == "catching-up")
+    with contextlib.ExitStack() as stack:
+        assert increment(nodes.start_router(stack, leave_after_ms=3000)) > last
+
+
+@pytest.mark.soak(minutes=1)
 def test_a_region_that_starts_alone_reports_that_it_may_be_stale(nodes):
     nodes.stop()
     nodes.start(1)

@@ -349,11 +349,14 @@ impl Tracker {
         }
     }
 
-    /// An origin that is still catching up when this node's interruption ends may have been away during it.
+    /// An origin that is still catching up when this node's interruption ends may have been away during it. One that still
+    /// has a gap with this region may have been away before it, and this node may have forgotten the writes of that time.
     fn record_unobserved_absences(&mut self, reports: &Reports) {
         for (name, of_origin) in &reports.origins {
-            let is_serving = of_origin.iter().any(|report| report.currency.serves());
-            if !is_serving && self.view.origins.contains_key(name) {
+            let is_settled = of_origin.iter().any(|report| {
+                report.currency.serves() && !report.gaps.contains_key(&self.view.name)
+            });
+            if !is_settled && self.view.origins.contains_key(name) {
                 self.absences.entry(name.clone()).or_insert(reports.asked_at);
                 self.assumed_writes.assume(name, self.interrupted_at, &self.without_majority);
             }
@@ -583,8 +586,8 @@ impl Tracker {
             "an interrupted region serves"
         );
         let excused = self.view.origins.iter().filter(|(_, origin)| origin.is_excused);
-        let lagging =
-            self.absences.iter().filter(|(_, since)| self.view.last_write >= Some(**since));
+        let lacks_own_writes =
+            |name: &&String| self.missed_ages_ms(name, self.view.now).contains_key(&self.view.name);
         let opened_at = self.open_gap_names().map(|name| self.gaps[name].opened_at).min();
         let mut awaited = self.awaited_origins();
         if !self.currency.serves() && awaited.is_empty() {
@@ -598,7 +601,7 @@ impl Tracker {
             },
             awaited,
             excused: excused.map(|(name, _)| name.clone()).collect(),
-            lagging: lagging.map(|(name, _)| name.clone()).collect(),
+            lagging: self.absences.keys().filter(lacks_own_writes).cloned().collect(),
             gap_age: opened_at.map_or(Duration::ZERO, |at| self.view.now.saturating_sub(at)),
         }
     }

@@ -317,6 +317,30 @@ fn a_partitioned_region_awaits_the_writes_that_the_survivor_has_forgotten() {
 }
 
 #[test]
+fn an_idle_region_awaits_the_backlog_of_a_survivor_that_was_down_when_the_partition_ended() {
+    for (has_clients, expected) in [(false, "BC"), (true, "CC")] {
+        let mut cluster = Cluster::new(2);
+        cluster.isolated.insert(0);
+        cluster.writers.insert(1);
+        cluster.run(30).writers.clear();
+        cluster.crash(1);
+        cluster.isolated.clear();
+        if has_clients {
+            cluster.writers.insert(0);
+        }
+        cluster.run(5).has_backlog = true;
+        cluster.down.clear();
+        assert_eq!(cluster.run(1).states(), "CB");
+        cluster.prove(1, "a");
+        assert_eq!(cluster.run(30).states(), expected);
+        assert_eq!(cluster.tracker(1).assessment().lagging, ["a".to_owned()].into());
+        cluster.has_backlog = false;
+        assert_eq!(cluster.run(1).states(), "CC");
+        assert!(cluster.tracker(1).assessment().lagging.is_empty());
+    }
+}
+
+#[test]
 fn an_assumed_write_does_not_stop_a_region_that_kept_serving() {
     let mut cluster = Cluster::new(2);
     cluster.isolated.insert(0);
