@@ -4,8 +4,9 @@
 //!
 //! - The faulty application's first call begins after the chosen second is over on every clock, including those of the nodes.
 //! - The comparison uses only the clients' calls. The nodes supply nothing but the items.
+//! - The RPO is zero only if the load had a write acknowledged shortly before the chosen second, and none is missing.
 //!
-//! Tested by running the drill; the comparison by `judge/tests.rs`.
+//! Tested below and by running the drill; the comparison by `judge/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,10 +22,12 @@ use super::recovery_lag::{LagSample, LagSampler};
 use super::scan::{self, Table};
 use crate::measure::rpo_rto::{SECOND, count, longest_gap, percentile};
 use crate::report::{Trial, TrialReport, buckets, ms};
-use crate::workload::record::{CallStatus, Key, Nanos, Record};
+use crate::workload::record::{CallStatus, ItemRequest, Key, Nanos, Record};
 
 /// The maximum number of the scan's anomalies that a report lists.
 const LISTED_MAX: usize = 5;
+/// How long before the chosen second the load's writes may have failed, if the trial is still to measure an RPO.
+const FAILING_TIME_MAX: Nanos = 2 * SECOND;
 
 /// Runs a trial. Also returns the lags that `DescribeContinuousBackups` reported before the damage, in milliseconds.
 pub async fn run(
@@ -85,7 +88,21 @@ pub async fn run(
         table,
         lag_samples,
     };
-    Ok((report(&observations, comparison), steady))
+    let rpo_gap = rpo_gap(&records, on_nodes.earliest, comparison.lost).map(str::to_owned);
+    Ok((TrialReport { rpo_gap, ..report(&observations, comparison) }, steady))
+}
+
+/// Why the trial does not show an RPO of zero. The restore must include the writes acknowledged before `cutoff`.
+fn rpo_gap(load: &[Record], cutoff: Nanos, lost: u64) -> Option<&'static str> {
+    if lost > 0 {
+        return Some("the drill does not determine the age of lost writes");
+    }
+    let writes = || load.iter().filter(|it| it.request != ItemRequest::Get && it.started < cutoff);
+    // At a low rate, even the last write may be old.
+    let last_started = writes().map(|it| it.started).max().unwrap_or(0);
+    let recent = last_started.saturating_sub(FAILING_TIME_MAX)..cutoff;
+    let has_evidence = writes().any(|it| it.status == CallStatus::Ok && recent.contains(&it.ended));
+    (!has_evidence).then_some("no write was acknowledged shortly before the restored second")
 }
 
 /// A new random half of the items.
@@ -191,4 +208,32 @@ fn measures(
         measures.insert("behind_p99_ms_under_damage_and_restore".to_owned(), lags_ms);
     }
     measures
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::record::PendingCall;
+
+    fn call(request: ItemRequest, status: CallStatus, second: u64) -> Record {
+        let started = second * SECOND;
+        PendingCall::unscheduled(0, Key::Pool(0), request, started)
+            .complete(status.into(), started + 1)
+    }
+
+    #[test]
+    fn an_rpo_of_zero_requires_a_recent_acknowledged_write_and_no_loss() {
+        let is_zero = |load: &[Record], lost: u64| rpo_gap(load, 10 * SECOND, lost).is_none();
+        let acknowledged = |second: u64| call(ItemRequest::Delete, CallStatus::Ok, second);
+        assert!(is_zero(&[acknowledged(9)], 0));
+        assert!(is_zero(&[acknowledged(1)], 0), "a low rate");
+        assert!(!is_zero(&[acknowledged(9)], 1));
+        assert!(!is_zero(&[], 0));
+        assert!(!is_zero(&[call(ItemRequest::Get, CallStatus::Ok, 9), acknowledged(11)], 0));
+        for status in [CallStatus::Failed, CallStatus::Unknown] {
+            let failed = call(ItemRequest::Delete, status, 9);
+            assert!(is_zero(&[acknowledged(8), failed], 0));
+            assert!(!is_zero(&[acknowledged(1), failed], 0));
+        }
+    }
 }
