@@ -10,13 +10,11 @@
 //! Tested by `objects/tests.rs`.
 
 use super::{ObjectError, Objects, random_nonce, separate_damage};
-use crate::store::{Retry, StoreError, is_in_cold_storage};
+use crate::store::{Retry, StoreError};
 use meridian_archive::{ArchiveError, DataKey, KeyId, MasterKey, ObjectName, Subject};
 use meridian_base::boxed;
 use meridian_runtime as rt;
-use object_store::path::Path;
-use object_store::{ObjectMeta, PutMode};
-use std::collections::BTreeSet;
+use object_store::PutMode;
 
 /// How long a data key seals new objects: 30 days. In that time, 800 partitions with two objects per second each stay
 /// below a key's limit of 2^32 objects.
@@ -117,37 +115,6 @@ impl Objects {
         let key = self.master.unwrap(&self.name_of(&name), &wrapped)?;
         self.keys.lock().expect("the lock is not poisoned").insert(number, key.clone());
         Ok(Some(key))
-    }
-
-    /// The stored objects that cannot be opened because their data key is lost. It reads only those that are at least
-    /// as old as every stored key, and so requires that a lost key has been replaced.
-    #[boxed]
-    pub(crate) async fn with_lost_key(&self) -> Result<BTreeSet<ObjectName>, ObjectError> {
-        let dated = |meta: ObjectMeta| {
-            let name = self.prefix.parse_object(meta.location.as_ref())?;
-            Some((name, meta.last_modified.timestamp_millis()))
-        };
-        let folder = Path::from(self.prefix.to_string());
-        let listed: Vec<(ObjectName, i64)> = self.store.list(&folder, None, dated).await?;
-        let is_key = |name: &ObjectName| matches!(name, ObjectName::Key { .. });
-        let oldest_key_ms = listed.iter().filter(|(name, _)| is_key(name)).map(|(_, ms)| *ms).min();
-        let key_ms = oldest_key_ms.unwrap_or(i64::MAX);
-        let mut lost = BTreeSet::new();
-        for (name, stored_ms) in listed {
-            if is_key(&name) || stored_ms > key_ms {
-                continue;
-            }
-            // The age proves nothing, because a rewrap stores the keys again.
-            let is_lost = match separate_damage(self.get_required(&name).await) {
-                Ok(opened) => opened.is_err(),
-                Err(ObjectError::Store(error)) if is_in_cold_storage(&error) => stored_ms < key_ms,
-                Err(error) => return Err(error),
-            };
-            if is_lost {
-                lost.insert(name);
-            }
-        }
-        Ok(lost)
     }
 
     /// Rewraps the data keys of older master keys with the newest master key. Returns the total number of data keys and

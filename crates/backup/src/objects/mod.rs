@@ -381,6 +381,17 @@ impl Objects {
         Ok(self.list_sizes(under, None).await?.into_iter().map(|(name, _)| name).collect())
     }
 
+    /// All objects under the prefix, each with the time at which it was stored, in ms since the Unix epoch.
+    pub(crate) async fn list_dated(&self) -> Result<BTreeMap<ObjectName, i64>, ObjectError> {
+        let dated = |meta: ObjectMeta| {
+            let name = self.prefix.parse_object(meta.location.as_ref())?;
+            Some((name, meta.last_modified.timestamp_millis()))
+        };
+        let folder = Path::from(self.prefix.to_string());
+        let listed: Vec<(ObjectName, i64)> = self.store.list(&folder, None, dated).await?;
+        Ok(BTreeMap::from_iter(listed))
+    }
+
     /// Like [`Objects::list`], with each object's stored size. With `after`, lists only the full names that follow it.
     async fn list_sizes(
         &self,

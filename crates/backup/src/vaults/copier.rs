@@ -10,7 +10,7 @@
 //! Tested by `cluster_tests/backup/vaults.rs` and `cluster_tests/cancellation`.
 
 use super::error::VaultError;
-use super::{Deletion, checks, holds_items, verify};
+use super::{Deletion, checks, holds_items, unreadable_objects, verify};
 use crate::archive::Archive;
 use crate::objects::{OBJECT_BYTES, ObjectError};
 use crate::restore::reading::backup_objects;
@@ -213,7 +213,7 @@ async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(
         found.ok_or_else(|| CopyError::Archive(source.missing_object_error(&meta_name)))?;
     // This creates the data key in the default storage class, before `bulk` looks for one.
     target.seal(&meta_name, Vec::new()).await?;
-    let unreadable = target.with_lost_key().await?;
+    let unreadable = unreadable_objects(&target).await?;
     stored.retain(|name| !unreadable.contains(name));
 
     let mut names: Vec<ObjectName> = parts.iter().flat_map(|part| &part.names).copied().collect();

@@ -6,7 +6,7 @@
 //!
 //! - The meta object of a copy is written last and deleted first. A copy without one is not listed.
 //! - Its data key is deleted last, because a later copy reuses the objects that the vault refuses to delete.
-//! - Copying deletes nothing in a vault, and overwrites only the objects whose data key is lost.
+//! - Copying deletes nothing in a vault, and overwrites only the objects that cannot be opened.
 //! - A copy is recorded as complete only after the vault has listed all its objects.
 //! - A vault that fails or hangs delays only its own copies.
 //!
@@ -28,7 +28,7 @@ use meridian_base::{BackupId, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, BackupRecord, Command, RunCommand};
 use meridian_replica::control::control_client::ProposalError;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const PROBES_AT_ONCE: usize = 16;
 
@@ -149,7 +149,8 @@ async fn is_complete(objects: &Objects, at_ms: u64) -> Result<bool, ObjectError>
     Ok(separate_damage(verify(objects, at_ms).await)?.is_ok())
 }
 
-/// Plans a restore from a copy, and fails unless the vault lists every object of that plan. Items are not read.
+/// Plans a restore from a copy, and fails unless the vault lists every object of that plan. Of the objects with
+/// items, it reads at most the oldest.
 #[boxed]
 async fn verify(copy: &Objects, at_ms: u64) -> Result<(), ObjectError> {
     let found = match backup_objects(copy, at_ms).await {
@@ -161,9 +162,51 @@ async fn verify(copy: &Objects, at_ms: u64) -> Result<(), ObjectError> {
         found => found?,
     };
     let (_, parts) = found.ok_or_else(|| copy.missing_object_error(&ObjectName::Meta { at_ms }))?;
-    let stored = BTreeSet::from_iter(copy.list("").await?);
-    let missing = parts.iter().flat_map(|part| &part.names).find(|name| !stored.contains(name));
-    missing.map_or(Ok(()), |name| Err(copy.missing_object_error(name)))
+    let stored = copy.list_dated().await?;
+    let mut with_items: Vec<(i64, ObjectName)> = Vec::new();
+    for name in parts.iter().flat_map(|part| &part.names) {
+        let stored_ms = *stored.get(name).ok_or_else(|| copy.missing_object_error(name))?;
+        if holds_items(name) {
+            with_items.push((stored_ms, *name));
+        }
+    }
+    // A release before 0.6.0 may have added a second data key, and planning may have needed only that one.
+    let key_ms = newest_key_ms(&stored);
+    let oldest = with_items.into_iter().min().filter(|(stored_ms, _)| *stored_ms < key_ms);
+    let Some((_, name)) = oldest else { return Ok(()) };
+    match copy.get_required(&name).await {
+        Err(ObjectError::Store(error)) if is_in_cold_storage(&error) => Ok(()),
+        opened => opened.map(drop),
+    }
+}
+
+fn newest_key_ms(stored: &BTreeMap<ObjectName, i64>) -> i64 {
+    let keys = stored.iter().filter(|(name, _)| matches!(name, ObjectName::Key { .. }));
+    keys.map(|(_, stored_ms)| *stored_ms).max().unwrap_or(i64::MAX)
+}
+
+/// The objects of a copy that are damaged, or whose data key is lost. Objects with items are read only if they are at
+/// least as old as the newest key, so a lost key must have been replaced.
+#[boxed]
+async fn unreadable_objects(copy: &Objects) -> Result<BTreeSet<ObjectName>, ObjectError> {
+    let stored = copy.list_dated().await?;
+    let key_ms = newest_key_ms(&stored);
+    let mut unreadable = BTreeSet::new();
+    for (name, stored_ms) in stored {
+        if matches!(name, ObjectName::Key { .. }) || (holds_items(&name) && stored_ms > key_ms) {
+            continue;
+        }
+        // The age proves nothing, because a rewrap stores the keys again.
+        let is_unreadable = match separate_damage(copy.get_required(&name).await) {
+            Ok(opened) => opened.is_err(),
+            Err(ObjectError::Store(error)) if is_in_cold_storage(&error) => stored_ms < key_ms,
+            Err(error) => return Err(error),
+        };
+        if is_unreadable {
+            unreadable.insert(name);
+        }
+    }
+    Ok(unreadable)
 }
 
 /// The full names of the objects of a copy that must be retrieved from cold storage before it can be restored.

@@ -19,6 +19,7 @@ use meridian_control::region::{Setting, TableSettings};
 use meridian_node::Node;
 use meridian_storage::EngineKind;
 use object_store::ObjectStoreExt;
+use object_store::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -235,6 +236,79 @@ async fn a_repeated_copy_replaces_the_objects_whose_data_key_is_lost() {
     .await;
     vault.set(Fault::None);
     eventually("the copy is complete again", &is_copied).await;
+
+    let copy = ArchivedSource {
+        is_backup: true,
+        vault: Some("far".to_owned()),
+        ..from(&backup.0.to_string())
+    };
+    restored(node, copy, "again", None, RestoreKind::DefaultSettings).await;
+    assert_eq!(content(node, "again", &written).await, written);
+    region.stop().await;
+}
+
+async fn stored_bytes(vault: &FaultyStore, name: &Path) -> Vec<u8> {
+    vault.get(name).await.unwrap().bytes().await.unwrap().to_vec()
+}
+
+/// Requests the copy until the vault has replaced each of these contents, and the copy is complete.
+async fn await_repair(
+    node: &Node,
+    backup: BackupId,
+    vault: &FaultyStore,
+    unreadable: &[(Path, Vec<u8>)],
+) {
+    eventually("the objects are replaced", async || {
+        let is_copied = request_copy(node, backup).await.vaults == ["far"];
+        for (name, bytes) in unreadable {
+            if stored_bytes(vault, name).await == *bytes {
+                return false;
+            }
+        }
+        is_copied
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_copy_replaces_a_damaged_meta_object_and_the_chunks_of_an_earlier_key() {
+    let vault = Arc::new(FaultyStore::new());
+    let region = cluster(7, &vault).await;
+    let node = region.node(1);
+    let written = fill(node).await;
+    let backup = back_up(node, "one").await;
+    await_repair(node, backup, &vault, &[]).await;
+
+    let meta = vault.names_in_copies("/meta/").await.remove(0);
+    vault.damage(&meta).await;
+    let damaged = stored_bytes(&vault, &meta).await;
+    await_repair(node, backup, &vault, &[(meta, damaged)]).await;
+
+    let mut chunks = Vec::new();
+    for name in vault.names_in_copies("/base/").await {
+        if name.as_ref().ends_with("/000000") {
+            let bytes = stored_bytes(&vault, &name).await;
+            chunks.push((name, bytes));
+        }
+    }
+    assert!(!chunks.is_empty());
+    for name in vault.names_in_copies("/keys/").await {
+        vault.lose(&name).await;
+    }
+    await_repair(node, backup, &vault, &chunks).await;
+
+    // Only the chunks need the lost key, and they are the oldest objects, as after a repair by an earlier release.
+    for (name, bytes) in &chunks {
+        vault.put(name, bytes.clone().into()).await.unwrap();
+    }
+    meridian_runtime::sleep(Duration::from_millis(10)).await;
+    for name in vault.names_in_copies("").await {
+        if chunks.iter().all(|(chunk, _)| *chunk != name) {
+            let bytes = stored_bytes(&vault, &name).await;
+            vault.put(&name, bytes.into()).await.unwrap();
+        }
+    }
+    await_repair(node, backup, &vault, &chunks).await;
 
     let copy = ArchivedSource {
         is_backup: true,
