@@ -251,10 +251,12 @@ impl EvacuationPlan {
         if world.cluster.region(&self.region).is_some_and(|it| it.is_witness) {
             return;
         }
+        let regions = world.cluster.regions().iter().filter(|it| world.takes_traffic(&it.name));
+        let serving = Vec::from_iter(regions.map(|it| it.name.as_str()));
         let mut by_writer: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for table in world.cluster.application_tables() {
             let holders = holders(world, table);
-            if failover::is_unproven_move(&holders, &self.region, &target) {
+            if failover::is_unproven_move(&holders, &serving, &self.region, &target) {
                 self.unproven_tables.push(table.name.to_owned());
                 let in_service = holders.iter().find(|it| it.evacuated_to.is_none());
                 let writer = in_service.map_or("REGION", |it| it.name);
@@ -344,6 +346,29 @@ mod tests {
         case.shared.regions[2].state = RegionState::Evacuated;
         case.shared.regions[2].evacuated_to = Some("a".to_owned());
         assert_eq!(plan(&case, &EvacuateRequest::default()).unproven_tables, ["t"]);
+    }
+
+    #[test]
+    fn a_kept_table_does_not_draw_the_routers_of_the_target_from_an_older_region() {
+        let evidence = Case::global("ab").evidence();
+        let target = Some("c".to_owned());
+        let request = EvacuateRequest { target, keep_regional: true, ..Default::default() };
+        // The routers of c use a. They would prefer b if it were evacuated to c.
+        let refused = plan_evacuation(&evidence, "b", &request).unwrap();
+        assert_eq!(refused.unproven_tables, ["t"]);
+        assert_eq!(refused.obstacles.len(), 1, "{refused:?}");
+        let allowed = plan_evacuation(&evidence, "a", &request).unwrap();
+        assert!(allowed.obstacles.is_empty(), "{allowed:?}");
+    }
+
+    #[test]
+    fn the_routers_of_a_fourth_region_may_move_only_to_the_target() {
+        let holders = [("a", 1), ("b", 2), ("c", 3)];
+        let holders = holders.map(|(name, number)| Holder { name, number, evacuated_to: None });
+        // The routers of d would move from a to b, although a forwards to c until they do.
+        assert!(failover::is_unproven_move(&holders, &["a", "b", "c", "d"], "a", "c"));
+        assert!(!failover::is_unproven_move(&holders, &["a", "b", "c", "d"], "a", "b"));
+        assert!(!failover::is_unproven_move(&holders, &["a", "b", "c"], "a", "c"));
     }
 
     #[test]

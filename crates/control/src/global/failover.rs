@@ -131,16 +131,27 @@ pub fn homes<'a>(holders: &[Holder<'a>], serving: &str) -> Vec<&'a str> {
     ranked.into_iter().map(|it| it.name).collect()
 }
 
-/// Whether an evacuation moves the requests of its routers for a table without a write region in a way that its proof
+/// Whether an evacuation moves the requests of any router for a table without a write region in a way that its proof
 /// does not cover. The proof covers only a move from `region` to `target`.
-pub fn is_unproven_move<'a>(holders: &[Holder<'a>], region: &str, target: &'a str) -> bool {
+///
+/// `serving` lists the regions that take traffic, including `region`. The routers of the others stay where they are, but
+/// the evacuation changes the rank of `region` as the home of a table that their region lacks.
+pub fn is_unproven_move<'a>(
+    holders: &[Holder<'a>],
+    serving: &[&str],
+    region: &str,
+    target: &'a str,
+) -> bool {
     let mut evacuated = holders.to_vec();
     for holder in evacuated.iter_mut().filter(|it| it.name == region) {
         holder.evacuated_to = Some(target);
     }
-    let from = homes(holders, region).first().copied();
-    let to = homes(&evacuated, target).first().copied();
-    from != to && (from != Some(region) || to != Some(target))
+    serving.iter().copied().any(|before| {
+        let after = if before == region { target } else { before };
+        let from = homes(holders, before).first().copied();
+        let to = homes(&evacuated, after).first().copied();
+        from != to && (from != Some(region) || to != Some(target))
+    })
 }
 
 /// The regions that can replace a table's write region, in order: those that take traffic and have the whole table,

@@ -53,10 +53,14 @@ impl Replication {
     /// Names the application tables whose requests an evacuation moves without a proof, if there are any.
     pub(super) fn describe_unproven_moves(&self, region: &str, target: &str) -> Option<String> {
         let global = self.node.control.global_state();
+        let serving = global.regions().iter().filter(|(_, known)| known.takes_traffic());
+        let serving = Vec::from_iter(serving.map(|(name, _)| name.as_str()));
         let mut moved = Vec::new();
         for (name, table) in global.tables().iter() {
             let holders = self.holders(&global, table, region);
-            if is_application_table(name) && failover::is_unproven_move(&holders, region, target) {
+            if is_application_table(name)
+                && failover::is_unproven_move(&holders, &serving, region, target)
+            {
                 moved.push(name.as_str());
             }
         }

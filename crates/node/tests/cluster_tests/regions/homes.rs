@@ -49,3 +49,15 @@ async fn an_evacuation_moves_a_table_between_other_regions_only_by_force() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_evacuation_is_refused_if_it_changes_the_home_of_the_routers_of_its_target() {
+    let cluster = start().await;
+    let replication = &cluster.node(1).replication;
+    eventually("it is refused", async || {
+        let result = replication.evacuate("region-3", Some(LACKING.to_owned()), true, false).await;
+        result.unwrap_err().to_string().contains("may be lost: t")
+    })
+    .await;
+    cluster.stop().await;
+}
