@@ -6,36 +6,9 @@
 //! - Routers and backfilling replicas use the same ranking, so adding a replica in the serving region moves no traffic.
 
 use meridian_control::table::ReplicaStatus;
-use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
-/// The rank of a region. The least is the best, and the fields are compared in the order of their declaration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HomeRank {
-    /// The region may lack writes that another has served. Such a region ranks last, so that a return to it loses no
-    /// more than a failover.
-    pub is_stale: bool,
-    /// The region was evacuated to the serving region. It ranks first, because it has the latest writes of the tables
-    /// that it kept.
-    pub was_evacuated_here: bool,
-    /// The region takes traffic, and no router has abandoned it.
-    pub is_in_service: bool,
-    /// The region's number, which is lower for an older region.
-    pub number: Option<u64>,
-}
-
-impl Ord for HomeRank {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let key = |it: &Self| (it.is_stale, !it.was_evacuated_here, !it.is_in_service, it.number);
-        key(self).cmp(&key(other))
-    }
-}
-
-impl PartialOrd for HomeRank {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
+pub use meridian_control::global::failover::HomeRank;
 
 /// A replica that might serve a table while another is being backfilled.
 #[derive(Debug, Clone, Copy)]

@@ -8,6 +8,7 @@
 //! `readiness/tests.rs` of `meridian-admin`.
 
 use crate::health::TARGET_LAG_MS_MAX;
+use std::cmp::Ordering;
 
 /// How far a standby's replication may lag behind the last contact with the failed region for the standby to count as
 /// current. This allows for the usual lag, and for a reporting region that began to monitor late.
@@ -112,6 +113,35 @@ pub fn choose_standby<T>(responding: Vec<T>, is_safe: impl Fn(&T) -> bool) -> Op
     responding.into_iter().min_by_key(|standby| !is_safe(standby))
 }
 
+/// The rank of a region as the home of a table that the serving region lacks. The least is the best, and the fields are
+/// compared in the order of their declaration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HomeRank {
+    /// The region may lack writes that another has served. Such a region ranks last, so that a return to it loses no
+    /// more than a failover.
+    pub is_stale: bool,
+    /// The region was evacuated to the serving region. It ranks first, because it has the latest writes of the tables
+    /// that it kept.
+    pub was_evacuated_here: bool,
+    /// The region takes traffic, and no router has abandoned it.
+    pub is_in_service: bool,
+    /// The region's number, which is lower for an older region.
+    pub number: Option<u64>,
+}
+
+impl Ord for HomeRank {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let key = |it: &Self| (it.is_stale, !it.was_evacuated_here, !it.is_in_service, it.number);
+        key(self).cmp(&key(other))
+    }
+}
+
+impl PartialOrd for HomeRank {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 /// A responding region that serves a global table: it takes traffic, or it kept the table when it was evacuated.
 #[derive(Debug, Clone, Copy)]
 pub struct Holder<'a> {
@@ -122,11 +152,17 @@ pub struct Holder<'a> {
     pub evacuated_to: Option<&'a str>,
 }
 
-/// The holders in the order in which the routers that use `serving` prefer them, as in `routing::homes`.
+/// The holders in the order in which the routers that use `serving` prefer them.
 pub fn homes<'a>(holders: &[Holder<'a>], serving: &str) -> Vec<&'a str> {
     let mut ranked = holders.to_vec();
     ranked.sort_by_key(|it| {
-        (it.name != serving, it.evacuated_to != Some(serving), it.evacuated_to.is_some(), it.number)
+        let rank = HomeRank {
+            is_stale: false,
+            was_evacuated_here: it.evacuated_to == Some(serving),
+            is_in_service: it.evacuated_to.is_none(),
+            number: Some(it.number),
+        };
+        (it.name != serving, rank)
     });
     ranked.into_iter().map(|it| it.name).collect()
 }
