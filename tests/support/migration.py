@@ -14,6 +14,7 @@ import threading
 import urllib.parse
 
 from support.meridian import Running, free_ports, insist, until
+from support.usage import peak_memory_mb
 
 
 def stream(view_type="NEW_AND_OLD_IMAGES"):
@@ -106,8 +107,7 @@ class Migrate:
         return peak_mb
 
     def peak_mb(self):
-        with open(f"/proc/{self.process.pid}/status") as status:
-            return int(re.search(r"VmHWM:\s*(\d+)", status.read())[1]) / 1000
+        return peak_memory_mb(self.process.pid)
 
 
 def result(done):

@@ -20,8 +20,20 @@ def reset_peak_memory(pid):
     pathlib.Path(f"/proc/{pid}/clear_refs").write_text("5")
 
 
+def status_mb(pid, field):
+    """Reads an amount of memory from the status file of a process."""
+    status = pathlib.Path(f"/proc/{pid}/status").read_text()
+    return int(re.search(rf"^{field}:\s*(\d+)", status, re.M)[1]) * 1024 / 1e6
+
+
 def peak_memory_mb(pid):
-    return int(re.search(r"VmHWM:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[1]) * 1024 / 1e6
+    """The most memory that a process has had resident."""
+    return status_mb(pid, "VmHWM")
+
+
+def private_memory_mb(pid):
+    """The resident memory without mapped files, such as the binary, which the kernel can reclaim."""
+    return status_mb(pid, "RssAnon")
 
 
 def sent(samples):

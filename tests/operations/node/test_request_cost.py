@@ -3,12 +3,12 @@
 import base64
 import json
 import random
-import re
 
 import pytest
 
 from support.meridian import Failed, call, cpu_seconds
 from support.single_node import TABLE, SingleNode
+from support.usage import peak_memory_mb, reset_peak_memory
 
 EXPRESSION_BYTES_MAX = 4096
 STATEMENT_CHARS_MAX = 8192
@@ -111,22 +111,16 @@ def put_of(kind, size):
     return {"TableName": TABLE, "Item": KEY | {"v": VALUES[kind](size, 1), "w": VALUES[kind](size, 2)}}
 
 
-def peak_mb(pid):
-    with open(f"/proc/{pid}/status") as file:
-        return int(re.search(r"VmHWM:\s+(\d+)", file.read())[1]) / 1000
-
-
 def cost(node, operation, body):
     """The CPU seconds and the growth of the resident memory in MB. The request may be invalid."""
     pid = node.process.pid
-    with open(f"/proc/{pid}/clear_refs", "w") as file:
-        file.write("5")
-    seconds, memory = cpu_seconds(pid), peak_mb(pid)
+    reset_peak_memory(pid)
+    seconds, memory = cpu_seconds(pid), peak_memory_mb(pid)
     try:
         call(node.url, operation, body, timeout=120)
     except Failed as failed:
         assert failed.status == 400 and "Throttling" not in failed.body, failed
-    return cpu_seconds(pid) - seconds, peak_mb(pid) - memory
+    return cpu_seconds(pid) - seconds, peak_memory_mb(pid) - memory
 
 
 @pytest.mark.soak(minutes=4)

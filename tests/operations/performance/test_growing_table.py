@@ -16,6 +16,7 @@ import pytest
 
 from support.figures import Figures
 from support.meridian import Running, cpu_seconds, create_table, free_ports, insist, until
+from support.usage import peak_memory_mb
 
 TABLE = "growing"
 ITEMS_PER_MB = 1000
@@ -101,11 +102,6 @@ def measure(port, pid, items, requests):
     return get_us, put_us
 
 
-def peak_mb(pid):
-    with open(f"/proc/{pid}/status") as file:
-        return next(int(line.split()[1]) for line in file if line.startswith("VmHWM")) * 1024 / 1e6
-
-
 @pytest.mark.soak(minutes=4)
 def test_cost_per_request(program, folder, small_mb=200, large_mb=1000, requests=30_000, percent_max=150):
     (port,) = free_ports(1)
@@ -118,7 +114,7 @@ def test_cost_per_request(program, folder, small_mb=200, large_mb=1000, requests
             fill(endpoint, filled, items)
             filled = items
             costs.append(measure(port, pid, items, requests))
-            print(f"peak memory so far: {peak_mb(pid):.0f} MB", flush=True)
+            print(f"peak memory so far: {peak_memory_mb(pid):.0f} MB", flush=True)
         for name, small, large in zip(["get", "put"], *costs, strict=True):
             figures.check(f"{name} in the larger table", 100 * large / small, percent_max, "% of the smaller")
-        figures.check("peak memory", peak_mb(pid), ENGINE_MB + OTHER_MB, "MB")
+        figures.check("peak memory", peak_memory_mb(pid), ENGINE_MB + OTHER_MB, "MB")

@@ -11,6 +11,7 @@ import pytest
 
 from support.figures import Figures
 from support.meridian import Failed, Running, call, cpu_seconds, free_ports, playground, resident_mb
+from support.usage import private_memory_mb
 
 
 def first_request_ms(program, folder):
@@ -35,12 +36,6 @@ def first_request_ms(program, folder):
         process.wait()
 
 
-def private_mb(pid):
-    """The resident memory without mapped files, such as the binary, which the kernel can reclaim."""
-    with open(f"/proc/{pid}/status") as file:
-        return next(int(line.split()[1]) for line in file if line.startswith("RssAnon")) * 1024 / 1e6
-
-
 @pytest.mark.soak(minutes=1)
 def test_dev(program, folder):
     with Figures() as figures:
@@ -48,7 +43,7 @@ def test_dev(program, folder):
         figures.check("first request, existing data", first_request_ms(program, folder), 200, "ms")
         with Running(program, "dev", "--listen", "127.0.0.1:0", "--data-dir", folder) as dev:
             time.sleep(5)
-            figures.check("private memory when idle", private_mb(dev.process.pid), 20, "MB")
+            figures.check("private memory when idle", private_memory_mb(dev.process.pid), 20, "MB")
             print(f"resident memory, including mapped code: {resident_mb(dev.process.pid):.0f} MB")
 
 

@@ -14,6 +14,7 @@ import pytest
 
 from support.meridian import cpu_seconds, until
 from support.signed import Client, answer, request, started
+from support.usage import peak_memory_mb
 
 PUTS_PER_S = 50
 SLOWEST_S = 5
@@ -127,12 +128,6 @@ class Writer:
         self.times.append(time.monotonic() - began)
 
 
-def peak_mb(pid):
-    """The most memory that a process has had resident."""
-    with open(f"/proc/{pid}/status") as file:
-        return next(int(line.split()[1]) for line in file if line.startswith("VmHWM:")) * 1024 / 1e6
-
-
 def write(address, seconds):
     """Puts at a steady rate, whatever the ones before take."""
     writers = [Writer(address) for _ in range(PUTS_PER_S)]
@@ -170,7 +165,7 @@ def write_under_load(program, folder, seconds):
         until("all wrong signatures were sent", lambda: counts[wrong].value >= enough, 10 * seconds)
         if node.process.poll() is not None:
             raise AssertionError(f"the node ended with {node.process.returncode}")
-        peak = peak_mb(node.process.pid)
+        peak = peak_memory_mb(node.process.pid)
         print(
             f"{len(times)} puts, {len(faults)} failed, the slowest took {times[-1]:.2f} s, the median "
             f"{times[len(times) // 2] * 1000:.1f} ms; beside them {counts[slow].value} single bytes over "

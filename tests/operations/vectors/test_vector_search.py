@@ -17,6 +17,7 @@ from support.meridian import insist, resident_mb, until
 from support.region import Region
 from support.servers import REGIONS
 from support.single_node import SingleNode
+from support.usage import peak_memory_mb
 from support.vectors import INDEX, TABLE, Table, await_cache, await_index, clustered, recall
 
 DIMENSIONS = 384
@@ -123,8 +124,7 @@ def test_index_larger_than_the_caches(program, folder, held, vectors=90_000):
     assert recall(table.search(asked)[0], expected) >= 0.95
     until("the cache is full", lambda: node.metric("meridian_vector_cache_bytes") > limit * 0.8)
     found, ms = table.search(asked)
-    status = pathlib.Path(f"/proc/{node.process.pid}/status").read_text()
-    peak_mb = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) * 1024 / 1e6
+    peak_mb = peak_memory_mb(node.process.pid)
     print(f"index of {size / 1e6:.0f} MB: {ms:.0f} ms, {idle_mb:.0f} MB idle, {peak_mb:.0f} MB at most")
     assert recall(found, expected) >= 0.95
     assert node.metric("meridian_vector_cache_bytes") <= limit
