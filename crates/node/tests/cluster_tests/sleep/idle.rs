@@ -300,6 +300,25 @@ async fn a_time_to_live_that_arrives_as_a_partition_closes_does_not_count_as_swe
     region.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_with_a_time_to_live_does_not_start_asleep() {
+    let mut region = Region::start(EngineKind::Lsm).await;
+    let settings = TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
+    let is_set = || region.node(1).table("t").unwrap().definition.ttl.is_some();
+    change(async || region.node(1).update_table("t", settings.clone()).await, is_set).await;
+    fall_asleep(region.nodes.values()).await;
+    region.stop_node(1).await;
+    region.start_node(1).await;
+    eventually("every replica has been open since the restart", async || {
+        let hosting = &region.node(1).context.hosting;
+        let sleeping = hosting.sleeping_partitions();
+        let has_replicas = !sleeping.is_empty() || !hosting.partitions().is_empty();
+        has_replicas && sleeping.iter().all(|it| it.since_ms.is_some())
+    })
+    .await;
+    region.stop().await;
+}
+
 /// Seconds until an item expires: more than a partition stays awake for.
 const LATER_S: u64 = 2000;
 
