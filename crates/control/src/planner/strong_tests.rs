@@ -151,6 +151,8 @@ fn the_removal_of_a_second_region_or_of_a_keeper_endangers_a_table() {
         assert!(!is_endangered(&joiner, 2) && is_endangered(&joiner, 0));
         joiner.remove(0);
         assert!(is_endangered(&joiner, 0));
+        // The region has no voters left, so nothing prevents its rebuild.
+        assert!(is_reverting || !joiner.global.state.needs_voters_of(ORDERS, REGIONS[0]));
     }
 }
 

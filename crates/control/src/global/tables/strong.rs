@@ -117,7 +117,8 @@ impl GlobalState {
     }
 
     /// The strong tables that may have no majority once a region is removed. The result is the same just before and just
-    /// after the removal.
+    /// after the removal. [`Self::needs_voters_of`] cannot provide that, because it depends on the region's own status,
+    /// which the removal resets.
     pub fn strong_tables_endangered_by(&self, region: &str) -> Vec<&str> {
         let is_endangered = |table: &GlobalTable, strong: &Strong| {
             let snapshot = table.snapshot();
