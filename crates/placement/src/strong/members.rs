@@ -8,7 +8,8 @@
 //!   three regions have voters, the same holds for half of the voters.
 //! - A region that is leaving the group can remove members, but not add any.
 //! - While all three regions have nodes, a group with a single voter gains two more voters in one change. A region keeps
-//!   its majority until both others have a voter, so that the group survives the loss of either.
+//!   its majority until both others have a voter, so that the group survives the loss of either. A leader that is the
+//!   second region's only voter cannot ensure this when a node is lost (see `region_that_may_lose_its_voter`).
 
 use crate::errors::MemberError;
 use crate::planner::promotion::change_partition_voters;
