@@ -235,6 +235,7 @@ fn an_outage_that_ended_before_the_marking_proves_no_failover_of_a_write_region(
     expect_concern(&after(Some("a"), vec![stall(1_700)]), "no run has measured the RTO");
     assert!(after(Some("a"), vec![loss(4_000), stall(1_700)]).loss("a").is_strictly_ready());
     assert!(!after(Some("a"), vec![loss(7_000), stall(1_700)]).loss("a").is_ready);
+    assert!(!after(None, vec![loss(7_000), stall(1_700)]).loss("a").is_ready);
     assert!(!after(Some("a"), vec![loss(4_000), stall(6_000)]).loss("a").is_ready);
 }
 

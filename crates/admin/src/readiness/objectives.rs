@@ -6,7 +6,7 @@
 //!   because the new writes overwrite what it has.
 //! - A run shows that an objective is met only if the table lost a copy in it, and had another. A miss counts in every case.
 //! - If a table fails over only once its region is marked Lost, an outage that ended before that can only be a miss.
-//! - Only a drill, or an outage in which the region was marked Lost, clears the miss of a drill.
+//! - Only a drill, or an outage in which the region was marked Lost, clears the miss of a drill or of such an outage.
 //! - Among the observers of one outage, a miss outranks an undecided result, which outranks a met objective.
 //! - The time for which a table was down because it could not fail over says nothing about a failover.
 //!
@@ -145,7 +145,7 @@ pub(super) fn deciding_measurement<'m>(
         if waits_for_marking && is_unmarked(measured) && !is_missed {
             continue;
         }
-        if is_drill && is_missed {
+        if is_missed && (is_drill || !is_unmarked(measured)) {
             return newest.filter(|it| is_miss(evidence, it)).or(Some(measured));
         }
         newest = newest.or(Some(measured));
