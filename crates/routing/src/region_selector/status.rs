@@ -45,7 +45,7 @@ impl RegionSelector {
             is_usable: self.is_usable(region, now),
             is_behind: self.is_behind(region),
             can_share_reads: self.can_share_reads(region, now),
-            lacks_writes: self.must_withhold_traffic_from(region, now),
+            lacks_writes: self.has_gap(region) && self.must_withhold_traffic_from(region, now),
         }
     }
 

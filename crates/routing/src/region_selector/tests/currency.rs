@@ -116,6 +116,17 @@ fn a_region_that_kept_serving_is_left_when_it_fails_or_the_group_leaves_it() {
 }
 
 #[test]
+fn a_moved_write_region_is_used_once_it_has_the_writes_of_a_region_that_kept_serving() {
+    let mut s = Script::settled(true);
+    s.currency(1, Currency::Current, "a").keeps_serving(0).run(6_000, "abc");
+    s.lose_automatically(0).run(7_000, "abc");
+    assert!(s.selector.view(1, ms(s.now)).lacks_writes);
+    s.currency(1, Currency::Current, "").run(7_100, "abc");
+    assert!(!s.selector.view(1, ms(s.now)).lacks_writes);
+    assert_eq!(s.moves, []);
+}
+
+#[test]
 fn a_router_that_is_writing_follows_a_notice_only_once_the_target_has_its_writes() {
     let mut busy = Script::settled(true);
     busy.currency(1, Currency::Current, "a").currency(2, Currency::Current, "a").run(6_000, "abc");
