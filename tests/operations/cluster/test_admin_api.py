@@ -128,6 +128,8 @@ def test_the_command_line_and_the_console_work_across_releases(program, released
         assert admin(f"region failback {HOME}")["state"] == "Active"
         subprocess.run([tools, "verify", "--cluster", file], check=True)
 
+        # The current console also finds that the RPO limit would stop the table in the surviving region.
+        verdict = "Healthy" if old == "tools" else "Needs attention"
         with started(tools, folder, "console", "--cluster", file) as console:
             visitor = Visitor(console.url)
             visitor.get(f"/?{visitor.url.query}")
@@ -139,7 +141,7 @@ def test_the_command_line_and_the_console_work_across_releases(program, released
                 assert visitor.get(f"/review/{action}", region=HOME).status == 200
                 assert visitor.post(f"/do/{action}", region=HOME, confirm=HOME).status == 303
 
-            shows("/badge", "Healthy")
+            shows("/", verdict)
             shows("/nodes", admin("regions")["version"])
             shows("/tables", "orders")
             shows("/replication?table=orders", "No conflict was found in orders")
@@ -147,4 +149,4 @@ def test_the_command_line_and_the_console_work_across_releases(program, released
             shows("/", f"{HOME} is Evacuated")
             perform("fail-back")
             shows("/replication", f"Failback of {HOME}")
-            shows("/badge", "Healthy")
+            shows("/", verdict)
