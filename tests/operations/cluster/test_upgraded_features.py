@@ -45,7 +45,18 @@ delay = "50ms"
 for = "3s"
 """
 STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
-PAGES = "/ /nodes /events /operations /requests /tables /replication /readiness /backups /drills".split()
+PAGES = [
+    "/",
+    "/nodes",
+    "/events",
+    "/operations",
+    "/requests",
+    "/tables",
+    "/replication",
+    "/readiness",
+    "/backups",
+    "/drills",
+]
 STATEMENT = {"Effect": "Allow", "Action": "dynamodb:GetItem", "Resource": "*"}
 VECTOR_INDEX = {
     "IndexName": "nearby",
