@@ -33,8 +33,6 @@ TABLE = "notes"
 ITEMS = 300
 NODES = 3
 BUCKETS = ("archive", "lake")
-# What was archived is read back every 10 s, and after a failure about 12 s later.
-READ_BACK_WITHIN_S = 15
 
 
 class Proxy:
@@ -243,9 +241,8 @@ def comes_back(region, name, moment, expected, what):
     print(f"{what}: archived after {archived:.1f} s, restored in {took:.1f} s, equal")
 
 
-def backups(region, history):
-    expected = dict(history.now)
-    made = region.call("CreateBackup", {"TableName": TABLE, "BackupName": "of-notes"})
+def create_backup(region, name):
+    made = region.call("CreateBackup", {"TableName": TABLE, "BackupName": name})
     arn = made["BackupDetails"]["BackupArn"]
 
     def available():
@@ -253,6 +250,12 @@ def backups(region, history):
         return described["BackupDetails"]["BackupStatus"] == "AVAILABLE"
 
     until("the backup is available", available)
+    return arn
+
+
+def backups(region, history):
+    expected = dict(history.now)
+    arn = create_backup(region, "of-notes")
     request = {"TargetTableName": "of-backup", "BackupArn": arn}
     insist_on_table(region.endpoints[0], "RestoreTableFromBackup", request)
     region.is_equal("of-backup", expected)
@@ -325,38 +328,24 @@ def faults(region, history, proxy):
     assert region.said("WARN", "uploading the watermarks of this node failed"), "nobody said so"
 
 
-def damage_a_segment(region, store):
-    """Damages a segment, and returns its name and original content. The segment must have left the change
-    log, since the archiver would otherwise rewrite it."""
-    while True:
-        keys = store.names("archive")
-        segments = sorted(key for key in keys if "/tables/" in key and "/log/" in key)
-        key = segments[0]
-        body = store.read("archive", key)
-        middle = len(body) // 2
-        flipped = body[:middle] + bytes([body[middle] ^ 1]) + body[middle + 1 :]
-        store.write("archive", key, flipped)
-        read_back = time.time() + READ_BACK_WITHIN_S
-        until("the archive goes on", lambda read_back=read_back: region.latest() > read_back)
-        if key in store.names("archive") and store.read("archive", key) == flipped:
-            print(f"the archive has {len(keys)} objects, {len(segments)} of them segments")
-            return key, body
-        print("a damaged segment that the change log holds still: rewritten")
+def damage_a_segment(store):
+    """Damages the first segment, and returns its name and original content."""
+    key = min(key for key in store.names("archive") if "/tables/" in key and "/log/" in key)
+    body = store.read("archive", key)
+    middle = len(body) // 2
+    store.write("archive", key, body[:middle] + bytes([body[middle] ^ 1]) + body[middle + 1 :])
+    return key, body
 
 
 def damage(region, history, store):
-    while True:
-        moment, expected = history.moment()
-        until("it is archived", lambda moment=moment: region.latest() > moment)
-        key, body = damage_a_segment(region, store)
-        try:
-            region.begin_restore("damaged", moment)
-            break
-        except Failed as refused:
-            if "InvalidRestoreTimeException" not in refused.body:
-                raise
-        print("a new leader found the damage and restarted the archive")
-        store.write("archive", key, body)
+    expected = dict(history.now)
+    arn = create_backup(region, "last")
+    # An archiver would repair the segment, or restart the history when its partition gets a new leader.
+    region.call("DeleteTable", {"TableName": TABLE})
+    until("the table is deleted", lambda: TABLE not in region.call("ListTables", {})["TableNames"], 180)
+    key, body = damage_a_segment(store)
+    request = {"TargetTableName": "damaged", "BackupArn": arn}
+    insist_on_table(region.endpoints[0], "RestoreTableFromBackup", request)
     name = key.removeprefix("of/meridian/")
     words = ("restoring a partition failed", name, "is damaged at byte")
     until("the damage is named", lambda: region.said(*words))
