@@ -195,7 +195,9 @@ def check_backups(cluster):
     assert cluster.json("admin", "backup", "create", "payroll")["region"] == "r"
     until("the backup is listed", lambda: payroll() == "only from its backups")
     plan = pathlib.Path(cluster.folder, "plan.toml")
-    plan.write_text('name = "all"\ntables = ["*"]\nschedules = ["@yearly"]\nretention = { last = 2 }\n')
+    # Both regions have written. If the responsibility moved during the run, each would take a backup.
+    settings = 'name = "all"\ntables = ["*"]\nregion = "r"\nschedules = ["@yearly"]\n'
+    plan.write_text(settings + "retention = { last = 2 }\n")
     cluster.json("admin", "backup", "plan", "apply", str(plan))
     taken = cluster.json("admin", "backup", "plan", "run", "all")["backups"]
     assert sorted(backup["table"] for backup in taken) == ["orders", "payroll"]
