@@ -237,14 +237,18 @@ async fn a_repeated_copy_replaces_the_objects_whose_data_key_is_lost() {
     vault.set(Fault::None);
     eventually("the copy is complete again", &is_copied).await;
 
+    assert_copy_restores(node, backup, &written).await;
+    region.stop().await;
+}
+
+async fn assert_copy_restores(node: &Node, backup: BackupId, written: &Content) {
     let copy = ArchivedSource {
         is_backup: true,
         vault: Some("far".to_owned()),
         ..from(&backup.0.to_string())
     };
     restored(node, copy, "again", None, RestoreKind::DefaultSettings).await;
-    assert_eq!(content(node, "again", &written).await, written);
-    region.stop().await;
+    assert_eq!(content(node, "again", written).await, *written);
 }
 
 async fn stored_bytes(vault: &FaultyStore, name: &Path) -> Vec<u8> {
@@ -310,13 +314,7 @@ async fn a_repeated_copy_replaces_a_damaged_meta_object_and_the_chunks_of_an_ear
     }
     await_repair(node, backup, &vault, &chunks).await;
 
-    let copy = ArchivedSource {
-        is_backup: true,
-        vault: Some("far".to_owned()),
-        ..from(&backup.0.to_string())
-    };
-    restored(node, copy, "again", None, RestoreKind::DefaultSettings).await;
-    assert_eq!(content(node, "again", &written).await, written);
+    assert_copy_restores(node, backup, &written).await;
     region.stop().await;
 }
 
