@@ -123,8 +123,8 @@ fn holders<'e>(world: &World<'e>, table: &Table<'_>) -> Vec<Holder<'e>> {
     }
     let mut holders = Vec::new();
     for (number, region) in (0..).zip(world.cluster.regions()) {
-        let is_evacuated = region.state == RegionState::Evacuated;
-        let evacuated_to = region.evacuated_to.as_deref().filter(|_| is_evacuated);
+        let is_away = matches!(region.state, RegionState::Evacuated | RegionState::Recovering);
+        let evacuated_to = region.evacuated_to.as_deref().filter(|_| is_away);
         let serves = matches!(region.state, RegionState::Active | RegionState::Draining)
             || evacuated_to.is_some_and(|it| !table.is_complete_in(it));
         if serves && table.is_complete_in(&region.name) && world.is_up(&region.name) {

@@ -3,7 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - A proven handover covers these tables too.
+//! - A proven handover covers these tables too, including those that an evacuated region has kept.
 //! - An evacuation has no fence for them, so it moves one only by force, and then reports that.
 //!
 //! Tested by `cluster_tests/regions/homes.rs` of `meridian-node`.
@@ -39,8 +39,9 @@ impl Replication {
         }
         let mut holders = Vec::new();
         for (name, known) in global.regions() {
-            let is_evacuated = known.status == RegionStatus::Evacuated;
-            let evacuated_to = known.handover.evacuated_to.as_deref().filter(|_| is_evacuated);
+            let is_away =
+                matches!(known.status, RegionStatus::Evacuated | RegionStatus::Recovering);
+            let evacuated_to = known.handover.evacuated_to.as_deref().filter(|_| is_away);
             let serves = known.takes_traffic() || evacuated_to.is_some_and(|it| !has_table(it));
             if serves && has_table(name) && self.node.is_region_alive(name) {
                 let number = u64::from(known.id.number);
@@ -84,6 +85,9 @@ impl Replication {
 
     /// Proves that the home of each table that `region` lacks has the writes of the table's other regions, which the
     /// returning routers may have been using.
+    ///
+    /// A region that has kept a table since its evacuation serves the routers of its target. A handover can move those
+    /// routers or change that target, so every other region of the table must have the writes of such a region.
     pub(super) async fn prove_homes(
         &self,
         region: &str,
@@ -98,10 +102,18 @@ impl Replication {
         }
         let mut moves: BTreeMap<(&str, &str), BTreeSet<TableId>> = BTreeMap::new();
         for table in global.tables().values() {
-            if table.status_in(region) == Some(ReplicaStatus::Active) {
+            let holders = self.holders(&global, table, region);
+            let has_table = table.status_in(region) == Some(ReplicaStatus::Active);
+            for keeper in holders.iter().filter(|it| it.evacuated_to.is_some()) {
+                let regions = holders.iter().map(|it| it.name).chain(has_table.then_some(region));
+                for home in regions.filter(|it| *it != keeper.name) {
+                    moves.entry((home, keeper.name)).or_default().insert(table.table);
+                }
+            }
+            if has_table {
                 continue;
             }
-            let homes = failover::homes(&self.holders(&global, table, region), region);
+            let homes = failover::homes(&holders, region);
             let [home, sources @ ..] = homes.as_slice() else { continue };
             for source in sources {
                 moves.entry((*home, *source)).or_default().insert(table.table);
