@@ -101,6 +101,8 @@ def test_an_outage_is_recorded_while_no_page_is_open(program, folder, page, scre
         wait_for_rounds(3)
         os.kill(pid, signal.SIGCONT)
         wait_for_rounds(3)
+        until("the region is failed back", lambda: cluster.admin("region", "failback", "us-east-1"))
+        wait_for_rounds(2)
 
         # These are the first requests that the console receives.
         visitor = Visitor(cluster.url)
@@ -114,6 +116,7 @@ def test_an_outage_is_recorded_while_no_page_is_open(program, folder, page, scre
             "node 1 of us-east-1 is unreachable",
             "us-east-1 is down",
             "the router sends traffic to eu-west-1",
+            "us-east-1 is Lost",
             "us-east-1 is up",
             "node 1 of us-east-1 is ready",
         ):
