@@ -37,8 +37,9 @@ def test_upgrade_from_the_released_package(
     program, ansible_bin, deb, released, released_deb, folder, regions=3, nodes=3, rollback=True
 ):
     # Release 0.2.0 reports its version as 0.1.0.
-    old_level = {"0.1.0": 1, "0.3.0": 2, "0.4.0": 3}[version_of(released)]
-    is_0_2_0, is_0_4_0 = old_level == 1, old_level == 3
+    old_level = {"0.1.0": 1, "0.3.0": 2, "0.4.0": 3, "0.5.0": 4}[version_of(released)]
+    is_0_2_0 = old_level == 1
+    since_0_4_0 = old_level >= 3
     newer_settings = SETTINGS_SINCE_0_4_0 + (SETTINGS_SINCE_0_3_0 if is_0_2_0 else ())
     with operating(program, ansible_bin, folder, regions, nodes) as operator:
         # The release that creates the directory decides the routers' settings. Release 0.2.0 cannot render.
@@ -76,7 +77,7 @@ def test_upgrade_from_the_released_package(
             assert max(nodes_started) < router_started
             operator.expect_no_change("upgrade.yaml", meridian_package=deb)
             operator.expect_no_change("site.yaml", meridian_package=deb)
-            assert hosts_with(operator, newer_settings) == ({ROUTER} if is_0_4_0 else set())
+            assert hosts_with(operator, newer_settings) == ({ROUTER} if since_0_4_0 else set())
             assert operator.cluster.admin("status")["feature_level"] == old_level
 
         if rollback:
@@ -94,7 +95,8 @@ def test_upgrade_from_the_released_package(
             assert operator.cluster.admin("status")["feature_level"] == FEATURE_LEVEL
             assert hosts_with(operator, SETTINGS_SINCE_0_3_0) == {ROUTER, *operator.nodes}
             assert hosts_with(operator, SETTINGS_SINCE_0_4_0) == {ROUTER}
-            assert (start_times(operator)[1] == router_started) == is_0_4_0, "only a new setting restarts it"
+            router_kept_running = start_times(operator)[1] == router_started
+            assert router_kept_running == since_0_4_0, "only a new setting restarts it"
             if is_0_2_0:
                 assert min(start_times(operator)[0]) > router_started
             else:
