@@ -64,11 +64,12 @@ impl<'e> World<'e> {
     }
 
     /// The regions as the global group would record them in this world.
-    fn summaries(&self) -> Vec<RegionSummary<'e>> {
+    pub(crate) fn summaries(&self) -> Vec<RegionSummary<'e>> {
         let regions = self.cluster.regions().iter().zip(0..).map(|(region, number)| {
             let name = region.name.as_str();
             let is_lost = self.is_lost(name);
             let is_unchanged = !is_lost && self.reactivated != Some(name);
+            let is_away = matches!(region.state, RegionState::Evacuated | RegionState::Recovering);
             RegionSummary {
                 name,
                 number,
@@ -77,6 +78,7 @@ impl<'e> World<'e> {
                 is_draining: is_unchanged && region.state == RegionState::Draining,
                 is_evacuated: is_unchanged && region.state == RegionState::Evacuated,
                 is_lost,
+                evacuated_to: region.evacuated_to.as_deref().filter(|_| is_unchanged && is_away),
             }
         });
         regions.collect()

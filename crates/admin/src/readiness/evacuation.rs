@@ -121,17 +121,7 @@ fn holders<'e>(world: &World<'e>, table: &Table<'_>) -> Vec<Holder<'e>> {
     if table.global.is_none_or(|it| it.is_strong || it.write_region.is_some()) {
         return Vec::new();
     }
-    let mut holders = Vec::new();
-    for (number, region) in (0..).zip(world.cluster.regions()) {
-        let is_away = matches!(region.state, RegionState::Evacuated | RegionState::Recovering);
-        let evacuated_to = region.evacuated_to.as_deref().filter(|_| is_away);
-        let serves = matches!(region.state, RegionState::Active | RegionState::Draining)
-            || evacuated_to.is_some_and(|it| !table.is_complete_in(it));
-        if serves && table.is_complete_in(&region.name) && world.is_up(&region.name) {
-            holders.push(Holder { name: &region.name, number, evacuated_to });
-        }
-    }
-    holders
+    failover::holders(&world.summaries(), |it| table.is_complete_in(it), |it| world.is_up(it))
 }
 
 /// Why the routers would stop sending the requests for a kept table to `region`.
@@ -342,10 +332,12 @@ mod tests {
     #[test]
     fn a_table_that_an_earlier_evacuation_kept_does_not_move_without_a_proof() {
         // The routers use c, which was evacuated to a. With b as their region, they would use b.
-        let mut case = Case::global("bc");
-        case.shared.regions[2].state = RegionState::Evacuated;
-        case.shared.regions[2].evacuated_to = Some("a".to_owned());
-        assert_eq!(plan(&case, &EvacuateRequest::default()).unproven_tables, ["t"]);
+        for state in [RegionState::Evacuated, RegionState::Recovering] {
+            let mut case = Case::global("bc");
+            case.shared.regions[2].state = state.clone();
+            case.shared.regions[2].evacuated_to = Some("a".to_owned());
+            assert_eq!(plan(&case, &EvacuateRequest::default()).unproven_tables, ["t"], "{state}");
+        }
     }
 
     #[test]

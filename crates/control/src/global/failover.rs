@@ -25,6 +25,8 @@ pub struct RegionSummary<'a> {
     pub is_draining: bool,
     pub is_evacuated: bool,
     pub is_lost: bool,
+    /// The target of the region's evacuation, until its failback is complete.
+    pub evacuated_to: Option<&'a str>,
 }
 
 /// Whether `about` may be marked Lost for its silence, because a majority of the other regions reports it.
@@ -150,6 +152,22 @@ pub struct Holder<'a> {
     pub number: u64,
     /// `None` if the region takes traffic.
     pub evacuated_to: Option<&'a str>,
+}
+
+/// The regions among which routers choose for a table without a write region, in the order of `regions`.
+pub fn holders<'a>(
+    regions: &[RegionSummary<'a>],
+    has_replica: impl Fn(&str) -> bool,
+    responds: impl Fn(&str) -> bool,
+) -> Vec<Holder<'a>> {
+    let mut holders = Vec::new();
+    for &RegionSummary { name, number, takes_traffic, evacuated_to, .. } in regions {
+        let has_kept_table = evacuated_to.is_some_and(|target| !has_replica(target));
+        if (takes_traffic || has_kept_table) && has_replica(name) && responds(name) {
+            holders.push(Holder { name, number, evacuated_to });
+        }
+    }
+    holders
 }
 
 /// The holders in the order in which the routers that use `serving` prefer them.

@@ -37,18 +37,7 @@ impl Replication {
         if is_witness || table.strong.is_some() || table.write_region.region.is_some() {
             return Vec::new();
         }
-        let mut holders = Vec::new();
-        for (name, known) in global.regions() {
-            let is_away =
-                matches!(known.status, RegionStatus::Evacuated | RegionStatus::Recovering);
-            let evacuated_to = known.handover.evacuated_to.as_deref().filter(|_| is_away);
-            let serves = known.takes_traffic() || evacuated_to.is_some_and(|it| !has_table(it));
-            if serves && has_table(name) && self.node.is_region_alive(name) {
-                let number = u64::from(known.id.number);
-                holders.push(Holder { name: name.as_str(), number, evacuated_to });
-            }
-        }
-        holders
+        failover::holders(&global.region_summaries(), has_table, |it| self.node.is_region_alive(it))
     }
 
     /// Names the application tables whose requests an evacuation moves without a proof, if there are any.

@@ -10,7 +10,7 @@ use crate::global::{Command, Completion, GlobalState, RegionRecord, RegionStatus
 
 impl GlobalState {
     /// The inputs of the decisions in [`failover`], in the order of the regions' names.
-    pub(in crate::global) fn region_summaries(&self) -> Vec<RegionSummary<'_>> {
+    pub fn region_summaries(&self) -> Vec<RegionSummary<'_>> {
         let summaries = self.regions.iter().map(|(name, region)| RegionSummary {
             name: name.as_str(),
             number: region.id.number.into(),
@@ -19,6 +19,12 @@ impl GlobalState {
             is_draining: matches!(region.status, RegionStatus::Draining { .. }),
             is_evacuated: region.status == RegionStatus::Evacuated,
             is_lost: region.status == RegionStatus::Lost,
+            evacuated_to: match region.status {
+                RegionStatus::Evacuated | RegionStatus::Recovering => {
+                    region.handover.evacuated_to.as_deref()
+                }
+                RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Lost => None,
+            },
         });
         summaries.collect()
     }
