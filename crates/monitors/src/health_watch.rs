@@ -6,7 +6,7 @@
 use super::eviction;
 use super::readiness::ReadinessMonitor;
 use futures_util::future::{join, join_all};
-use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_base::{GroupId, NodeId, PartitionId, RegionId};
 use meridian_control::global::RegionStatus;
 use meridian_control::region::RegionState;
 use meridian_partition::Consumer;
@@ -133,8 +133,9 @@ async fn is_removal_reported_remotely(node: &NodeContext) -> bool {
         known.region != node.options.region && node.peers.link(**id).connected
     });
     let Some((other, _)) = others.next() else { return false };
-    let response =
-        node.call_regions(*other, &RegionsRequest::WasRemoved { node: node.id().0 }).await;
+    let region = node.control.region_state().region().map(RegionId::to_u32);
+    let request = RegionsRequest::WasRemoved { node: node.id().0, region };
+    let response = node.call_regions(*other, &request).await;
     matches!(response, Ok(RegionsResponse::Removed(true)))
 }
 

@@ -167,10 +167,10 @@ impl Replication {
                 let names = tables.into_iter().map(|id| self.node.table_name(TableId(id)));
                 Ok(RegionsResponse::TableNames(names.collect()))
             }
-            RegionsRequest::WasRemoved { node } => {
+            RegionsRequest::WasRemoved { node, region } => {
                 let global = self.node.control.global_state();
-                let known = global.nodes().get(&NodeId(node));
-                Ok(RegionsResponse::Removed(known.is_some_and(|known| known.state.is_removed())))
+                let region = region.map(RegionId::from_u32);
+                Ok(RegionsResponse::Removed(global.was_node_removed(NodeId(node), region)))
             }
             RegionsRequest::SealedMarks { partition } => {
                 let marks = self

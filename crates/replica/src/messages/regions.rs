@@ -45,7 +45,12 @@ pub enum RegionsRequest {
     /// Requests the contents of the receiver's replica of a partition.
     Contents { partition: u64 },
     /// Asks whether the receiver knows that a node was removed from the cluster.
-    WasRemoved { node: u64 },
+    WasRemoved {
+        node: u64,
+        /// The `RegionId` of the node's region, for a receiver that does not know the node. Releases before 0.6.0 ignore this.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        region: Option<u32>,
+    },
     /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
     SealedMarks { partition: u64 },
     /// Asks the leader of a strong partition whether a majority confirms that all members are in the leader's region.

@@ -11,6 +11,7 @@ use crate::global::{
     Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus,
 };
 use crate::table::ReplicaStatus;
+use meridian_base::{NodeId, RegionId};
 
 impl GlobalTable {
     /// Whether the table is lost with `region`, because no other replica holds any of its data.
@@ -40,6 +41,20 @@ impl GlobalTable {
 }
 
 impl GlobalState {
+    /// Whether a node was removed, alone or with its `region`.
+    ///
+    /// A global group that has replaced another can lack the record of a node. Such a node counts as removed once the
+    /// incarnation of its region has been removed or rebuilt.
+    pub fn was_node_removed(&self, node: NodeId, region: Option<RegionId>) -> bool {
+        if let Some(known) = self.nodes.get(&node) {
+            return known.state.is_removed();
+        }
+        let Some(region) = region else { return false };
+        let Some((name, known)) = self.region_numbered(region.number) else { return false };
+        let is_retired = known.status == RegionStatus::Lost && self.nodes_of(name).next().is_none();
+        region.incarnation < known.id.incarnation || (region == known.id && is_retired)
+    }
+
     /// The next commands that remove a Lost region's replica of a table; empty when nothing remains to be done.
     pub fn retirement_steps(&self, name: &str, region: &str, at_ms: u64) -> Vec<Command> {
         let table = self.tables.get(name).filter(|table| table.strong.is_none());
@@ -172,6 +187,21 @@ mod tests {
         let to = RegionStatus::Recovering;
         let failback = Command::SetRegionState { region, to, expected_epoch: 2, at_ms: 9 };
         assert_eq!(cluster.refused(failback), Refusal::StaleEpoch { current: 3 });
+    }
+
+    #[test]
+    fn an_unknown_node_is_removed_with_the_incarnation_of_its_region() {
+        let mut cluster = with_lost_region(FeatureLevel::LATEST);
+        let old = cluster.state.regions()["a"].id;
+        let new = RegionId { incarnation: old.incarnation + 1, ..old };
+        let removed = |cluster: &Cluster| {
+            [Some(old), Some(new), None].map(|it| cluster.state.was_node_removed(NodeId(99), it))
+        };
+        assert_eq!(removed(&cluster), [false; 3], "the region can still be failed back");
+        cluster.done(retire(2));
+        assert_eq!(removed(&cluster), [true, false, false]);
+        cluster.done(Command::RebuildRegion { region: "a".into(), expected_epoch: 3 });
+        assert_eq!(removed(&cluster), [true, false, false]);
     }
 
     #[test]

@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const FIRST: [u64; 2] = [1, 2];
 const SECOND: [u64; 2] = [3, 4];
+const ADDED: u64 = 5;
 
 /// Two nodes in each region, with their data on disk.
 struct Two {
@@ -214,22 +215,27 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     two.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_added_while_the_survivor_was_down_joins_the_new_group() {
-    const ADDED: u64 = 5;
+fn is_listed(node: &Node) -> bool {
+    node.context.control.global_state().nodes().contains_key(&NodeId(ADDED))
+}
+
+/// The first region adds a node while the second is down, and then stops. The second continues without the majority.
+async fn with_forgotten_node() -> Two {
     let mut two = Two::start().await;
     two.stop_nodes(SECOND).await;
     two.start_node(ADDED).await;
     let caller = two.node(ADDED).context.bootstrap_node();
     two.node(1).membership.callers.lock().unwrap().insert(ADDED, caller);
-    let is_listed =
-        |node: &Node| node.context.control.global_state().nodes().contains_key(&NodeId(ADDED));
     eventually("the node is invited", async || {
         let _ = two.node(1).call(AdminCall::NodeAdd { node: ADDED }).await;
         two.node(ADDED).context.identity_file.bootstrap_record().is_some()
     })
     .await;
-    eventually("the node has joined", async || is_listed(two.node(ADDED))).await;
+    eventually("the node has joined", async || {
+        let added = two.node(ADDED);
+        is_listed(added) && added.context.control.region_state().region().is_some()
+    })
+    .await;
     two.stop_nodes(FIRST.into_iter().chain([ADDED])).await;
 
     for id in SECOND {
@@ -238,7 +244,30 @@ async fn a_node_that_was_added_while_the_survivor_was_down_joins_the_new_group()
     let survivor = Arc::clone(two.node(3));
     eventually("the command is done", async || survivor.call(fail("region-1")).await.is_ok()).await;
     assert!(!is_listed(&survivor));
+    two
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forgotten_node_stops_serving_when_its_region_is_removed() {
+    let mut two = with_forgotten_node().await;
+    eventually("the region is removed", async || {
+        let remove = AdminCall::RegionRemove { region: "region-1".to_owned(), force: true };
+        let _ = two.node(3).call(remove).await;
+        two.node(3).context.control.global_state().nodes_of("region-1").next().is_none()
+    })
+    .await;
+    for id in FIRST.into_iter().chain([ADDED]) {
+        two.start_node(id).await;
+    }
+    eventually("the node knows", async || two.node(ADDED).context.replica_health.is_removed())
+        .await;
+    two.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_added_while_the_survivor_was_down_joins_the_new_group() {
+    let mut two = with_forgotten_node().await;
+    let survivor = Arc::clone(two.node(3));
     for id in FIRST.into_iter().chain([ADDED]) {
         two.start_node(id).await;
     }
