@@ -14,7 +14,7 @@ jobs:
   packages:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah creates mounts.
       options: --privileged
     timeout-minutes: 90

@@ -16,7 +16,7 @@ jobs:
   tests:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests create namespaces and mounts.
       options: --privileged --init --shm-size=1g
     timeout-minutes: 300
@@ -63,7 +63,7 @@ jobs:
 
   simulation:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 240
     steps:
       - uses: actions/checkout@v5

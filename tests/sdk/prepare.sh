@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the clients of journeys.sh into a folder. Needs Python 3 with venv, Node.js 20 or newer
+# Installs the clients of journeys.sh into a folder. Needs Python 3 with venv, Node.js 26 or newer
 # with npm, and cargo. With `tls` the one in Rust speaks it too, which takes longer to build; `no-rust` omits it.
 # Usage: tests/sdk/prepare.sh FOLDER [tls|no-rust]
 set -euo pipefail
@@ -25,7 +25,7 @@ in_rust() {
 features=()
 if [[ ${2:-} == tls ]]; then features=(--features tls); fi
 mkdir -p "$1/bin"
-cp -r "$here/js" "$1/js"
+cp -R "$here/js" "$1/js"
 beside in_python "$1"
 beside in_javascript "$1"
 if [[ ${2:-} != no-rust ]]; then beside in_rust "$1"; fi

@@ -4,7 +4,7 @@
 # uses only `dev`. With `every-node`, every client uses every node and a `dev` with access keys, and the AWS SDK for
 # Rust, which takes minutes to build, is included.
 # Finally, boto3 and the AWS SDK for JavaScript each call every operation.
-# Needs Python 3 with venv, and Node.js 20 or newer with npm; `every-node` also needs cargo.
+# Needs Python 3 with venv, and Node.js 26 or newer with npm; `every-node` also needs cargo.
 # Usage: tests/sdk/run.sh PATH_OF_MERIDIAN [every-node]
 set -euo pipefail
 program=$(realpath "$1")

@@ -24,7 +24,7 @@ pub struct Arguments {
     #[arg(long)]
     checks: bool,
     /// As --checks, and also run the tests with real processes and unmodified clients, as continuous integration does.
-    /// Requires Python 3 with venv, Node.js with npm, and Chromium.
+    /// Requires Python 3 with venv, Node.js 26 with npm, and Chromium.
     #[arg(long)]
     all: bool,
     /// The number of simulation seeds.

@@ -19,4 +19,4 @@ runs:
         xargs apt-get install -yqq --no-install-recommends iproute2 lsof nftables python3-venv strace <<<"$PACKAGES"
     - uses: actions/setup-node@v5
       with:
-        node-version: 20
+        node-version: 26

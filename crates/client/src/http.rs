@@ -321,6 +321,7 @@ impl Endpoint {
         })
     }
 
+    #[expect(clippy::result_large_err, reason = "the response is as large as the request")]
     async fn exchange(
         &self,
         connection: Connection,
@@ -362,6 +363,7 @@ impl Endpoint {
 /// The outcome of a request, or the request itself if it was not sent.
 type ExchangeResult = Result<Result<Response<Bytes>, NoResponse>, Request<Full<Bytes>>>;
 
+#[expect(clippy::result_large_err, reason = "the response is as large as the request")]
 async fn exchange(
     pool: Arc<Pool>,
     mut connection: Connection,

@@ -60,7 +60,7 @@ impl ProxyVariables {
             let host = entry.strip_suffix(&port).unwrap_or(entry);
             list.extend([",", host.trim_matches(['*', '[', ']'])]);
         }
-        Matcher::builder().all("http://proxy").no(list).build().intercept(target).is_none()
+        Matcher::builder().all("http://proxy").no(list).build_lossy().intercept(target).is_none()
     }
 }
 

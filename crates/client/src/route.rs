@@ -98,8 +98,11 @@ impl Proxy {
         if variables.exempts(&target) {
             return Ok(None);
         }
-        let proxy =
-            Matcher::builder().all(url.to_owned()).build().intercept(&target).and_then(|found| {
+        let proxy = Matcher::builder()
+            .all(url.to_owned())
+            .build_lossy()
+            .intercept(&target)
+            .and_then(|found| {
                 let (is_encrypted, port) = match found.uri().scheme_str()? {
                     "http" => (false, 80),
                     "https" => (true, 443),

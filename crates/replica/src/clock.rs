@@ -80,7 +80,7 @@ impl NodeClock {
         steps.record(before_ms, before_ms.saturating_add_signed(ms));
         let moved = |began: u64| Some(began.saturating_add_signed(ms));
         // The update cannot fail, because the closure always returns a value.
-        let _ = self.began_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, moved);
+        let _ = self.began_ms.try_update(Ordering::Relaxed, Ordering::Relaxed, moved);
     }
 
     /// The times that the latest backward step has made ambiguous: those that the clock shows twice, and those that it

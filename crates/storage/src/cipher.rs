@@ -193,7 +193,7 @@ impl Key {
     fn derive(&self, nonce: &[u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
         let (first, second) = nonce.split_at(NONCE_BYTES / 2);
         let mut secret = [0; KEY_BYTES];
-        for (half, count) in secret.chunks_exact_mut(16).zip(1..) {
+        for (half, count) in secret.as_chunks_mut::<16>().0.iter_mut().zip(1..) {
             let mut block = [0, count, b'X', 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
             block[4..].copy_from_slice(first);
             half.copy_from_slice(&self.block(u128::from_be_bytes(block) ^ self.subkey));

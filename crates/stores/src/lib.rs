@@ -196,7 +196,7 @@ fn retry_config() -> RetryConfig {
 
 fn open_url(store: &UrlStore, environment: Environment) -> anyhow::Result<Arc<dyn ObjectStore>> {
     // This fails only if a provider is already installed, which is harmless.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = meridian_client::tls::provider().install_default();
     let (kind, url, path) = Kind::of(&store.url)?;
     let options = options(kind, store)?;
     let variables = |prefix| variables(prefix).filter(move |_| environment == Environment::Use);

@@ -107,7 +107,7 @@ pub(crate) mod tests {
 
     impl Server {
         pub async fn start(body: &'static str) -> Server {
-            let _ = rustls::crypto::ring::default_provider().install_default();
+            let _ = meridian_client::tls::provider().install_default();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let requests = Arc::new(Mutex::new(Vec::new()));

@@ -1,7 +1,7 @@
-"""The workspace and its tests pass `cargo check` for macOS, for ARM64 Linux, and with the oldest Rust.
+"""The workspace and its tests pass `cargo check` for macOS and for ARM64 Linux.
 
-Nothing is linked or run. All checks use the minimum version of Rust, so that they share the build scripts and
-macros. Zig compiles the C code of the dependencies for the other platforms.
+Nothing is linked or run. The compiler and its standard libraries come from conda-forge, in the version that
+`Cargo.toml` requires. Zig compiles the C code of the dependencies for the other platforms.
 """
 
 import os
@@ -16,7 +16,7 @@ from support.meridian import ROOT
 
 RUST = re.search(r'^rust-version = "(.+)"$', (ROOT / "Cargo.toml").read_text(), re.MULTILINE)[1]
 OTHER_TARGETS = ["aarch64-apple-darwin", "aarch64-unknown-linux-gnu"]
-ZIG = ["ziglang==0.17.1", "cargo-zigbuild==0.24.1"]
+ZIG = ["ziglang==0.17.1", "cargo-zigbuild==0.25.1"]
 FOLDER = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / f"platforms-{RUST}"
 
 
@@ -37,7 +37,7 @@ def install_rust(verb, package):
     install(f"{package}-{RUST}", ["micromamba", verb, *options, f"{package}={RUST}"])
 
 
-def check(cargo, *options):
+def check(target):
     # The settings of the cargo that started the soak would select its own toolchain.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RUST")}
     environment |= {
@@ -49,16 +49,8 @@ def check(cargo, *options):
     assert subprocess.check_output(["rustc", "--version"], env=environment, text=True).startswith(
         f"rustc {RUST}"
     )
-    command = [
-        FOLDER / cargo,
-        "check",
-        "--workspace",
-        "--all-targets",
-        "--locked",
-        "--keep-going",
-        "--quiet",
-        *options,
-    ]
+    options = ["--workspace", "--all-targets", "--locked", "--keep-going", "--quiet", "--target", target]
+    command = [FOLDER / "zig/bin/cargo-zigbuild", "check", *options]
     assert subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode == 0
 
 
@@ -70,10 +62,4 @@ def test_another_platform_passes_cargo_check(target):
     install(
         "-".join(ZIG), [sys.executable, "-m", "pip", "install", "--upgrade", "--target", FOLDER / "zig", *ZIG]
     )
-    check("zig/bin/cargo-zigbuild", "--target", target)
-
-
-@pytest.mark.soak(minutes=6)
-def test_the_minimum_version_of_rust_passes_cargo_check():
-    install_rust("create", "rust")
-    check("rust/bin/cargo")
+    check(target)

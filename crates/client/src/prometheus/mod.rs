@@ -112,6 +112,10 @@ impl<T> SeriesMap<T> {
     }
 
     /// Returns the series that the filter accepts, and frees those of the others that have no handle.
+    #[expect(
+        clippy::mutable_key_type,
+        reason = "a key caches its flattened labels, which changes neither its hash nor its equality"
+    )]
     fn retain(&self, filter: &Filter) -> Vec<(Arc<Key>, Arc<T>)> {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner).clone();
         let (current, expired): (Vec<_>, Vec<_>) =

@@ -37,6 +37,7 @@ pub use own::{Encryption, FileProblem, Tls, TlsFile, TlsFiles};
 pub use stream::{Encrypted, Failure, MaybeTls, accept, connect};
 pub use trust::Trust;
 pub use validity::Validity;
+pub use verify::provider;
 
 pub use rustls::client::ClientConfig;
 pub use rustls::pki_types::ServerName;

@@ -33,6 +33,10 @@ pub(super) fn verify(
 }
 
 /// The cryptography provider of all TLS connections.
-pub(super) fn provider() -> CryptoProvider {
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to the build"
+)]
+pub fn provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
 }

@@ -6,7 +6,7 @@ use super::widgets::tabs;
 use crate::monitor::history::events::{Change, Kind};
 use crate::monitor::history::{Metric, Scope, Series};
 use crate::visit::PageRequest;
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use meridian_drill::report::chart::{Line, TimeChart};
 use std::time::Instant;
 
@@ -49,7 +49,7 @@ impl Span {
         Span::ALL.into_iter().find(|span| span.name == name).unwrap_or(default)
     }
 
-    pub fn tabs(self, visit: &PageRequest) -> Markup {
+    pub fn tabs(self, visit: &PageRequest) -> Html {
         let tab = |span: Span| {
             let href = visit.parameters.link_with(visit.path, &[("span", span.name), ("page", "")]);
             (span.label.to_owned(), href, span.name == self.name)
@@ -90,7 +90,7 @@ pub fn recent_chart(
     unit: &str,
     width: f64,
     lines: &NamedSeries,
-) -> Markup {
+) -> Html {
     let now = Instant::now();
     let is_marked = |change: &Change| matches!(change.kind, Kind::Region | Kind::Router);
     let (events, now_s) = visit.app.monitor.with_history(|history| {
@@ -121,7 +121,7 @@ pub fn draw(
     lines: &NamedSeries,
     now: Instant,
     now_s: f64,
-) -> Markup {
+) -> Html {
     let lines = lines.iter().zip(CLASSES.into_iter().cycle()).map(|((name, series), class)| {
         let points = visit
             .app
@@ -142,7 +142,7 @@ pub fn draw(
     let narrow = TimeChart { width: NARROW, labelled: false, ..wide };
     // The chart escapes all its texts.
     html! {
-        div.wide-only { (PreEscaped(wide.draw(&lines))) }
-        div.narrow-only { (PreEscaped(narrow.draw(&lines))) }
+        div.wide-only { (Html::from_already_escaped(wide.draw(&lines))) }
+        div.narrow-only { (Html::from_already_escaped(narrow.draw(&lines))) }
     }
 }

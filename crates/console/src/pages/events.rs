@@ -8,7 +8,7 @@ use crate::monitor::history::Scope;
 use crate::monitor::history::events::{Change, EVENTS_PER_KIND_MAX, Event, Kind, Severity};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -53,7 +53,7 @@ pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
 }
 
 /// A notice that the history is incomplete, if the cluster refuses the console's own credentials.
-pub fn incomplete_history_notice(visit: &PageRequest) -> Markup {
+pub fn incomplete_history_notice(visit: &PageRequest) -> Html {
     html! {
         @if visit.app.monitor.are_own_credentials_refused() {
             (widgets::notice(Tone::Warning, html! { p {
@@ -65,7 +65,7 @@ pub fn incomplete_history_notice(visit: &PageRequest) -> Markup {
     }
 }
 
-pub fn list(visit: &PageRequest, events: &[Arc<Event>]) -> Markup {
+pub fn list(visit: &PageRequest, events: &[Arc<Event>]) -> Html {
     if events.is_empty() {
         return widgets::empty_state("There are no such events in this period.");
     }
@@ -74,7 +74,7 @@ pub fn list(visit: &PageRequest, events: &[Arc<Event>]) -> Markup {
     html! { (widgets::table("Events", &["Time", "Kind", "Event", ""], rows)) (pages) }
 }
 
-fn row(visit: &PageRequest, event: &Event) -> Markup {
+fn row(visit: &PageRequest, event: &Event) -> Html {
     let change = &event.change;
     let span = ("span", visit.parameters.text("span"));
     let subject = change.subject.as_str();

@@ -10,7 +10,7 @@ use crate::monitor::history::events::{Change, Kind};
 use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::time::Instant;
 
 /// The title of a chart, its unit, and its lines.
@@ -104,7 +104,7 @@ fn content(
     definitions: &[Chart],
     note: &str,
     exists: bool,
-) -> Option<Markup> {
+) -> Option<Html> {
     let Subject { scope, kind, name: subject } = subject;
     let is_about = |change: &Change| change.kind == kind && change.subject == subject;
     let (is_recorded, omitted, own_events) = visit.app.monitor.with_history(|history| {

@@ -9,7 +9,7 @@ use crate::access::credentials::Principal;
 use crate::options::Source;
 use crate::visit::{PageRequest, Refusal};
 use http::StatusCode;
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use std::path::Path;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,15 +46,15 @@ pub struct Page {
     section: Section,
     title: String,
     /// The controls beside the title.
-    controls: Markup,
-    body: Markup,
+    controls: Html,
+    body: Html,
     /// The URL of the live elements, and the interval in seconds.
     refresh: (String, u8),
     error: Option<Refusal>,
 }
 
 impl Page {
-    pub fn new(section: Section, title: impl Into<String>, body: Markup) -> Page {
+    pub fn new(section: Section, title: impl Into<String>, body: Html) -> Page {
         Page {
             section,
             title: title.into(),
@@ -74,7 +74,7 @@ impl Page {
         Page::new(Section::Other, title, html! {}).with_error(refusal)
     }
 
-    pub fn with_controls(self, controls: Markup) -> Page {
+    pub fn with_controls(self, controls: Html) -> Page {
         Page { controls, ..self }
     }
 
@@ -92,7 +92,7 @@ impl Page {
     }
 }
 
-pub fn head(title: &str) -> Markup {
+pub fn head(title: &str) -> Html {
     html! {
         head {
             meta charset="utf-8";
@@ -106,7 +106,7 @@ pub fn head(title: &str) -> Markup {
     }
 }
 
-pub fn render(visit: &PageRequest, page: &Page) -> Markup {
+pub fn render(visit: &PageRequest, page: &Page) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -128,7 +128,7 @@ pub fn render(visit: &PageRequest, page: &Page) -> Markup {
     }
 }
 
-fn header(visit: &PageRequest, current: Section) -> Markup {
+fn header(visit: &PageRequest, current: Section) -> Html {
     html! {
         header {
             a.brand href="/" { img src="/icon.svg" alt="" width="22" height="22"; span { "Meridian" small #cluster { (cluster_name(visit)) } } }
@@ -165,7 +165,7 @@ fn cluster_name(visit: &PageRequest) -> String {
     }
 }
 
-pub fn health_badge(visit: &PageRequest) -> Markup {
+pub fn health_badge(visit: &PageRequest) -> Html {
     html! {
         a #health data-live href="/" {
             @if visit.may_read {

@@ -4,7 +4,7 @@ use crate::monitor::snapshot::Poll;
 use crate::pages::widgets::hidden_field;
 use crate::visit::PageRequest;
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::list;
 use serde_json::{Value, json};
@@ -79,7 +79,7 @@ pub async fn call_for_each(
     join_all(calls.collect::<Vec<_>>()).await
 }
 
-pub fn filter_form(visit: &PageRequest, region: &str) -> Markup {
+pub fn filter_form(visit: &PageRequest, region: &str) -> Html {
     html! {
         form.row role="search" {
             (hidden_field(&[("region", region)]))

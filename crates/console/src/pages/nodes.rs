@@ -8,7 +8,7 @@ use super::widgets::{self, Tone, badge, review_button, staleness};
 use crate::monitor::snapshot::{NodeView, Observed, Poll, Snapshot};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::replicas::ReplicaMove;
 use meridian_admin::types::{FailingTask, NodeState, NodeStatus};
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ fn ids(snapshot: &Snapshot, region: &str) -> BTreeSet<u64> {
     snapshot.nodes_of(region).iter().map(|node| node.id).chain(listed).collect()
 }
 
-fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
+fn row(snapshot: &Snapshot, region: &str, id: u64) -> Html {
     // Other regions know the zone and the version of a node whose own region has never responded.
     let others = snapshot.regions.values().filter_map(Observed::latest);
     let mut records = snapshot
@@ -96,12 +96,12 @@ fn row(snapshot: &Snapshot, region: &str, id: u64) -> Markup {
     }
 }
 
-fn addresses(record: Option<&NodeStatus>) -> Markup {
+fn addresses(record: Option<&NodeStatus>) -> Html {
     let Some(node) = record else { return html! { (UNKNOWN) } };
     html! { (node.client) br; small { "admin " (node.admin) } }
 }
 
-fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> Markup {
+fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> Html {
     let Some(observed) = observed else { return badge(Tone::Neutral, "Not in the cluster file") };
     let Some(view) = observed.current() else {
         let (tone, word) = if observed.poll == Poll::Pending {
@@ -125,7 +125,7 @@ fn state(observed: Option<&Observed<NodeView>>, record: Option<&NodeStatus>) -> 
     }
 }
 
-fn tasks(view: Option<&NodeView>) -> Markup {
+fn tasks(view: Option<&NodeView>) -> Html {
     let Some(tasks) = view.and_then(|view| view.tasks.as_ref()) else {
         return html! { (UNKNOWN) };
     };
@@ -137,7 +137,7 @@ fn tasks(view: Option<&NodeView>) -> Markup {
     }
 }
 
-fn moves(snapshot: &Snapshot) -> Markup {
+fn moves(snapshot: &Snapshot) -> Html {
     let views = snapshot.regions.values().filter_map(Observed::current);
     let moves: Vec<&ReplicaMove> = views.flat_map(|view| &view.moves).collect();
     let node = |id: u64| format!("node {id}");
@@ -162,7 +162,7 @@ fn moves(snapshot: &Snapshot) -> Markup {
     }
 }
 
-fn failing_tasks(snapshot: &Snapshot) -> Markup {
+fn failing_tasks(snapshot: &Snapshot) -> Html {
     let views = snapshot.nodes.values().filter_map(Observed::current);
     let failing: Vec<&FailingTask> =
         views.flat_map(|view| &view.tasks).flat_map(|tasks| &tasks.failing).collect();

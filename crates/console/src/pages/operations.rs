@@ -7,7 +7,7 @@ use super::widgets::{self, Tone, badge, review_button};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::calls;
 use meridian_admin::types::{Operation, OperationState, Operations};
 use std::time::{Duration, UNIX_EPOCH};
@@ -39,7 +39,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Operations, "Operations", body).live(visit, 2, &[]))
 }
 
-fn recent_actions(visit: &PageRequest) -> Markup {
+fn recent_actions(visit: &PageRequest) -> Html {
     let jobs = visit.jobs();
     if jobs.is_empty() {
         return widgets::empty_state("No action has been taken since the console started.");
@@ -62,7 +62,7 @@ async fn read(visit: &PageRequest<'_>, region: &str) -> Result<Operations, Strin
     response.map_err(|_| "The request timed out.")?.map_err(|error| error.to_string())
 }
 
-fn row(operation: &Operation) -> Markup {
+fn row(operation: &Operation) -> Html {
     let time = |ms| or_unknown(ms, |ms| format::time(UNIX_EPOCH + Duration::from_millis(ms)));
     let tone = match operation.state {
         OperationState::Completed => Tone::Good,

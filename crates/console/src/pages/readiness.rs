@@ -10,7 +10,7 @@ use super::widgets::{self, Tone, badge};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::client::AdminClient;
 use meridian_admin::health::format_table_names;
 use meridian_admin::readiness::{Sources, TIMEOUT, gather_from, summary};
@@ -86,7 +86,7 @@ fn sources(visit: &PageRequest<'_>) -> Sources {
     }
 }
 
-fn verdict(region: &RegionReadiness) -> Markup {
+fn verdict(region: &RegionReadiness) -> Html {
     match region.caveat() {
         Some(caveat) => badge(Tone::Warning, &format!("Partly ready: {caveat}")),
         None if region.is_ready => badge(Tone::Good, "Ready"),
@@ -98,7 +98,7 @@ fn table_names(tables: &[String]) -> String {
     format_table_names(&tables.iter().map(String::as_str).collect())
 }
 
-fn summary_row(region: &RegionReadiness) -> Markup {
+fn summary_row(region: &RegionReadiness) -> Html {
     let count =
         |outlook: &Outlook| region.tables.iter().filter(|it| it.outlook == *outlook).count();
     let counts = Vec::from_iter(Outlook::PREDICTED.iter().map(count));
@@ -114,7 +114,7 @@ fn summary_row(region: &RegionReadiness) -> Markup {
     }
 }
 
-fn findings(region: &RegionReadiness) -> Markup {
+fn findings(region: &RegionReadiness) -> Html {
     let routers = html! {
         @for router in &region.routers {
             tr {
@@ -140,7 +140,7 @@ fn tables(
     visit: &PageRequest<'_>,
     region: &RegionReadiness,
     assessments: &[TableAssessment],
-) -> Markup {
+) -> Html {
     let assessment_of =
         |table: &TableOutlook| assessments.iter().find(|it| it.table == table.table);
     let mut all = Vec::from_iter(&region.tables);
@@ -157,7 +157,7 @@ fn tables(
 }
 
 /// What is at risk already, whichever region is lost.
-fn present_risk(assessment: &TableAssessment) -> Markup {
+fn present_risk(assessment: &TableAssessment) -> Html {
     html! {
         @if let Some(risk) = &assessment.risk { small.reason { "Now: " (risk) "." } }
         @if let Some(step) = &assessment.next_step {
@@ -167,7 +167,7 @@ fn present_risk(assessment: &TableAssessment) -> Markup {
     }
 }
 
-pub(super) fn outlook_badge(table: &TableOutlook, assessment: Option<&TableAssessment>) -> Markup {
+pub(super) fn outlook_badge(table: &TableOutlook, assessment: Option<&TableAssessment>) -> Html {
     let is_protected = assessment.is_some_and(|it| it.condition == TableCondition::Protected);
     let tone = match (table.prevents_readiness, table.is_strictly_ready() && is_protected) {
         (true, _) => Tone::Bad,
@@ -177,7 +177,7 @@ pub(super) fn outlook_badge(table: &TableOutlook, assessment: Option<&TableAsses
     badge(tone, &format::sentence_case(table.outlook.as_str()))
 }
 
-pub(super) fn measured_rto(table: &TableOutlook) -> Markup {
+pub(super) fn measured_rto(table: &TableOutlook) -> Html {
     let Some(measured) = &table.last_measured else { return html! { (format::UNKNOWN) } };
     let rto = measured.rto_ms.map(Figure::measured).or_else(|| measured.rto_bound_ms.clone());
     let rto = rto.map(|rto| rto.describe(|ms| format::milliseconds(ms as f64)));
@@ -187,7 +187,7 @@ pub(super) fn measured_rto(table: &TableOutlook) -> Markup {
     }
 }
 
-pub(super) fn outlook_details(table: &TableOutlook) -> Markup {
+pub(super) fn outlook_details(table: &TableOutlook) -> Html {
     let copy = match table.vault_copy_age_s {
         Some(age_s) => format!(
             "Its newest copy in a vault is {} old.",
@@ -203,7 +203,7 @@ pub(super) fn outlook_details(table: &TableOutlook) -> Markup {
     }
 }
 
-fn table_row(table: &TableOutlook, assessment: Option<&TableAssessment>) -> Markup {
+fn table_row(table: &TableOutlook, assessment: Option<&TableAssessment>) -> Html {
     let at_risk = match table.writes_at_risk_max {
         _ if table.is_only_copy => "all".to_owned(),
         Some(0) => "0".to_owned(),
@@ -225,7 +225,7 @@ fn table_row(table: &TableOutlook, assessment: Option<&TableAssessment>) -> Mark
     }
 }
 
-fn consequences(region: &RegionReadiness) -> Markup {
+fn consequences(region: &RegionReadiness) -> Html {
     let stopping = html! {
         @for work in &region.stopping {
             tr {
@@ -260,7 +260,7 @@ fn consequences(region: &RegionReadiness) -> Markup {
     }
 }
 
-fn headroom(headroom: &Headroom) -> Markup {
+fn headroom(headroom: &Headroom) -> Html {
     let tone = match headroom {
         Headroom::Sufficient => Tone::Good,
         Headroom::Tight => Tone::Warning,
@@ -270,7 +270,7 @@ fn headroom(headroom: &Headroom) -> Markup {
     badge(tone, &format::sentence_case(headroom.as_str()))
 }
 
-fn capacity(region: &RegionReadiness) -> Markup {
+fn capacity(region: &RegionReadiness) -> Html {
     let rows = html! {
         @for estimate in &region.estimates {
             tr {

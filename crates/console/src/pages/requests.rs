@@ -8,7 +8,7 @@ use super::widgets::{self, Tone};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{HotKeysQuery, InsightsSubject, SlowRequest, Top};
@@ -74,7 +74,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Requests, "Requests", body).live(visit, 2, &[]))
 }
 
-fn tables(nodes: &[Top]) -> Markup {
+fn tables(nodes: &[Top]) -> Html {
     let rows = top::tables(nodes);
     if rows.is_empty() {
         return widgets::empty_state("There are no recent item requests.");
@@ -96,7 +96,7 @@ fn tables(nodes: &[Top]) -> Markup {
     html! { p.dim { "Measured by the nodes over the last 30 to 60 seconds." } (widgets::table("Latency by table", &TABLE_HEADINGS, rows)) }
 }
 
-fn slow_requests(nodes: &[Top]) -> Markup {
+fn slow_requests(nodes: &[Top]) -> Html {
     let slow = top::slow_requests(nodes, None);
     if slow.is_empty() {
         return widgets::empty_state("No slow requests have been recorded.");
@@ -108,7 +108,7 @@ fn slow_requests(nodes: &[Top]) -> Markup {
     )
 }
 
-fn slow_row(slow: &SlowRequest) -> Markup {
+fn slow_row(slow: &SlowRequest) -> Html {
     html! {
         tr {
             td { (format::time(UNIX_EPOCH + Duration::from_millis(slow.at_ms))) }
@@ -126,7 +126,7 @@ fn name_of(subject: &InsightsSubject) -> String {
 }
 
 /// Shows only links, because the audit log records each reading of hot keys.
-fn insights(nodes: &[Top]) -> Markup {
+fn insights(nodes: &[Top]) -> Html {
     let subjects = top::insights(nodes);
     if subjects.is_empty() {
         return widgets::empty_state(

@@ -4,7 +4,7 @@ use super::layout::{Page, Section};
 use super::widgets::{Tone, action_form, command, hidden_field, message, notice};
 use crate::actions;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 pub async fn page(visit: &PageRequest<'_>, action: &str) -> Result<Page, Refusal> {
     let plan = actions::plan(visit, action).await?;
@@ -38,7 +38,7 @@ pub async fn page(visit: &PageRequest<'_>, action: &str) -> Result<Page, Refusal
 }
 
 /// A form that reviews the evacuation again with other choices.
-fn evacuation_choices(visit: &PageRequest) -> Markup {
+fn evacuation_choices(visit: &PageRequest) -> Html {
     let form = &visit.parameters;
     let region = form.text("region");
     html! {

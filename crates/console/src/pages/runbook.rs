@@ -3,7 +3,7 @@
 use super::layout::{Page, Section};
 use crate::parameters::link;
 use crate::visit::Refusal;
-use maud::{PreEscaped, html};
+use maud::{Html, html};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 macro_rules! runbooks {
@@ -41,7 +41,7 @@ pub fn page(name: &str) -> Result<Page, Refusal> {
     let markdown = find(name).ok_or_else(|| Refusal::not_found("There is no such runbook."))?;
     let (heading, text) = markdown.split_once('\n').unwrap_or_default();
     let body = html! {
-        article.card.prose { (PreEscaped(render(text))) }
+        article.card.prose { (Html::from_already_escaped(render(text))) }
         p.dim { "This is " code { "docs/operations/" (name) ".md" } " of this release." }
     };
     Ok(Page::new(Section::Other, heading.trim_start_matches("# "), body))

@@ -2,9 +2,9 @@
 
 use super::layout::head;
 use super::widgets::{self, hidden_field};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
-pub fn page(csrf_token: &str, has_token: bool, error: Option<&str>) -> Markup {
+pub fn page(csrf_token: &str, has_token: bool, error: Option<&str>) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -10,7 +10,7 @@ use super::format;
 use crate::monitor::health::{Health, Verdict};
 use crate::parameters::link;
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::summary::{ClusterCondition, RegionCondition};
 use std::time::Duration;
 
@@ -47,12 +47,12 @@ impl Tone {
     }
 }
 
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Html {
     html! { span.badge.(tone.class()) { span aria-hidden="true" { (tone.symbol()) } " " (text) } }
 }
 
 /// The status of a table, an index, a replica or a backup.
-pub fn status_badge(status: &str) -> Markup {
+pub fn status_badge(status: &str) -> Html {
     let text = format::sentence_case(status);
     let tone = match text.as_str() {
         "Active" | "Available" => Tone::Good,
@@ -97,12 +97,12 @@ pub fn staleness(age: Option<Duration>) -> String {
 }
 
 /// A badge that marks a region's data as stale, unless it is current.
-pub fn stale_badge(visit: &PageRequest, region: &str) -> Markup {
+pub fn stale_badge(visit: &PageRequest, region: &str) -> Html {
     let age = visit.snapshot.regions.get(region).and_then(|observed| observed.age());
     html! { @if visit.snapshot.region(region).is_none() { " " (badge(Tone::Neutral, &staleness(age))) } }
 }
 
-pub fn notice(tone: Tone, content: Markup) -> Markup {
+pub fn notice(tone: Tone, content: Html) -> Html {
     html! {
         div.notice.(tone.class()) role=(if tone == Tone::Bad { "alert" } else { "status" }) {
             span.symbol aria-hidden="true" { (tone.symbol()) }
@@ -111,16 +111,16 @@ pub fn notice(tone: Tone, content: Markup) -> Markup {
     }
 }
 
-pub fn error(message: &str) -> Markup {
+pub fn error(message: &str) -> Html {
     notice(Tone::Bad, html! { p { (message) } })
 }
 
-pub fn empty_state(message: &str) -> Markup {
+pub fn empty_state(message: &str) -> Html {
     html! { p.empty { (message) } }
 }
 
 /// The words of a command line, which stay whole where the line wraps. A flag stays with its value.
-fn code(line: &str) -> Markup {
+fn code(line: &str) -> Html {
     let words = |part: &str| {
         html! {
             @for (index, word) in part.splitn(WORDS_MAX, ' ').enumerate() { @if index > 0 { " " } span { (word) } }
@@ -136,12 +136,12 @@ fn code(line: &str) -> Markup {
 }
 
 /// A message of the cluster, in which backticks enclose commands.
-pub fn message(text: &str) -> Markup {
+pub fn message(text: &str) -> Html {
     html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { (code(part)) } @else { (part) } } }
 }
 
 /// A command line with a button that copies it.
-pub fn command(line: &str) -> Markup {
+pub fn command(line: &str) -> Html {
     html! {
         div.copyable {
             pre.command tabindex="0" aria-label="Command line" { (code(line)) }
@@ -151,7 +151,7 @@ pub fn command(line: &str) -> Markup {
 }
 
 /// A table, whose cells the script stacks if they do not fit side by side. A heading that begins with `#` is that of a column of numbers.
-pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
+pub fn table(label: &str, headings: &[&str], rows: Html) -> Html {
     html! {
         div.scroll tabindex="0" role="region" aria-label=(label) {
             table {
@@ -164,7 +164,7 @@ pub fn table(label: &str, headings: &[&str], rows: Markup) -> Markup {
     }
 }
 
-pub fn hidden_field(fields: &[(&str, &str)]) -> Markup {
+pub fn hidden_field(fields: &[(&str, &str)]) -> Html {
     html! { @for (name, value) in fields { input type="hidden" name=(name) value=(value); } }
 }
 
@@ -173,8 +173,8 @@ pub fn action_form(
     visit: &PageRequest,
     action: &str,
     fields: &[(&str, &str)],
-    content: Markup,
-) -> Markup {
+    content: Html,
+) -> Html {
     html! {
         form method="post" action={ "/do/" (action) } {
             (hidden_field(&[("csrf", &visit.session.csrf_token)])) (hidden_field(fields)) (content)
@@ -183,14 +183,14 @@ pub fn action_form(
 }
 
 /// A button that leads to the page on which an action is reviewed.
-pub fn review_button(action: &str, fields: &[(&str, &str)], label: &str, subject: &str) -> Markup {
+pub fn review_button(action: &str, fields: &[(&str, &str)], label: &str, subject: &str) -> Html {
     html! {
         a.button href=(link(&format!("/review/{action}"), fields)) { (label) @if !subject.is_empty() { span.unseen { " " (subject) } } }
     }
 }
 
 /// Renders tabs. Each link consists of its text, its target, and whether it is the current tab.
-pub fn tabs(label: &str, links: impl IntoIterator<Item = (String, String, bool)>) -> Markup {
+pub fn tabs(label: &str, links: impl IntoIterator<Item = (String, String, bool)>) -> Html {
     html! {
         nav.tabs aria-label=(label) {
             @for (text, href, is_current) in links { a href=(href) aria-current=[is_current.then_some("true")] { (text) } }
@@ -204,7 +204,7 @@ pub fn region_tabs(
     path: &str,
     current: &str,
     fields: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     let names = visit.snapshot.region_names();
     let tab = |name: &&str| {
         let text = if visit.snapshot.is_down(name) {
@@ -218,7 +218,7 @@ pub fn region_tabs(
 }
 
 /// The rows that the parameter `page` selects, and the links to the other pages.
-pub fn paginate<'r, T>(visit: &PageRequest, rows: &'r [T]) -> (&'r [T], Markup) {
+pub fn paginate<'r, T>(visit: &PageRequest, rows: &'r [T]) -> (&'r [T], Html) {
     let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
     let page = visit.parameters.text("page").parse::<usize>().unwrap_or(1).clamp(1, pages);
     let page_link =
@@ -236,7 +236,7 @@ pub fn paginate<'r, T>(visit: &PageRequest, rows: &'r [T]) -> (&'r [T], Markup) 
 }
 
 /// A field for the name of a table, with suggestions.
-pub fn table_field<'n>(value: &str, names: impl Iterator<Item = &'n str>) -> Markup {
+pub fn table_field<'n>(value: &str, names: impl Iterator<Item = &'n str>) -> Html {
     html! {
         label { "Table" input name="table" value=(value) list="table-names" required autocomplete="off" spellcheck="false"; }
         datalist #table-names { @for name in names { option value=(name) {} } }

@@ -167,7 +167,7 @@ fn columns_become_texts_but_for_keys() {
 
 #[test]
 fn a_stated_header_makes_the_first_line_data() {
-    for delimiter in [b';', b':', b'|', b'\t', b' '] {
+    for delimiter in *b";:|\t " {
         let text = format!("pk{0}v", char::from(delimiter));
         let header: &[&str] = &["pk", "v"];
         assert_eq!(csv(delimiter, Some(header), &text), [r#"{"pk":{"S":"pk"},"v":{"S":"v"}}"#]);

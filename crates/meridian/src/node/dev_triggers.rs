@@ -135,7 +135,7 @@ pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
 ) -> Infallible {
     let handlers = Vec::from_iter(destinations.iter().filter(|(name, _)| name.starts_with(PREFIX)));
     if handlers.is_empty() {
-        return std::future::pending().await;
+        std::future::pending::<()>().await;
     }
     let mut probes = Vec::new();
     for (name, handler) in handlers {

@@ -149,7 +149,7 @@ impl<T: OptionalSend> MpscWeakSender<Channel, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         self.0
             .senders
-            .fetch_update(AcqRel, Acquire, |count| (count > 0).then_some(count + 1))
+            .try_update(AcqRel, Acquire, |count| (count > 0).then_some(count + 1))
             .ok()?;
         Some(Sender(Arc::clone(&self.0)))
     }

@@ -18,6 +18,7 @@ pub struct GroupWatch {
 
 impl GroupWatch {
     /// Resolves at the next change; an error means that the replica has stopped.
+    #[expect(clippy::result_unit_err, reason = "the error has only one cause")]
     pub async fn changed(&mut self) -> Result<(), ()> {
         tokio::select! {
             biased;

@@ -137,11 +137,15 @@ impl Fields {
     take!(take_text, Text, String);
     take!(
         /// Takes a whole number.
-        take_number, Number, i64
+        take_number,
+        Number,
+        i64
     );
     take!(
         /// Takes a member that is a number with a fraction.
-        take_decimal, Decimal, f64
+        take_decimal,
+        Decimal,
+        f64
     );
     take!(take_flag, Flag, bool);
     take!(take_list, List, Vec<Node>);
@@ -149,11 +153,15 @@ impl Fields {
     take!(take_fields, Fields, Fields);
     take!(
         /// Takes a map of attribute values.
-        take_item, Item, Checked<Item>
+        take_item,
+        Item,
+        Checked<Item>
     );
     take!(
         /// Takes an attribute value.
-        take_value, Value, Checked<AttributeValue>
+        take_value,
+        Value,
+        Checked<AttributeValue>
     );
 
     /// Moves the members into the input structure of an operation, which must define all of them.

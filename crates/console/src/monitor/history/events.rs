@@ -90,8 +90,8 @@ fn truncate_text(text: &str, bytes_max: usize) -> String {
     if text.len() <= bytes_max {
         return text.to_owned();
     }
-    let end = (0..=bytes_max - '…'.len_utf8()).rev().find(|offset| text.is_char_boundary(*offset));
-    [&text[..end.unwrap_or(0)], "…"].concat()
+    let end = text.floor_char_boundary(bytes_max - '…'.len_utf8());
+    [&text[..end], "…"].concat()
 }
 
 pub struct Event {

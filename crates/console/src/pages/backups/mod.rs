@@ -14,7 +14,7 @@ use super::widgets::{self, Tone, action_form, badge, paginate, region_tabs, stat
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ async fn list_backups(visit: &PageRequest<'_>, region: &str) -> Result<Value, St
     visit.api(region).await?.call(Operation::ListBackups, &request).await.map_err(String::from)
 }
 
-async fn restores(visit: &PageRequest<'_>, region: &str) -> Markup {
+async fn restores(visit: &PageRequest<'_>, region: &str) -> Html {
     let tables = visit.snapshot.region(region).into_iter().flat_map(|view| &view.tables);
     let creating = tables.filter(|(name, table)| table.status == "Creating" && !name.contains('/'));
     let names: Vec<&String> = creating.map(|(name, _)| name).take(RESTORES_MAX).collect();
@@ -102,7 +102,7 @@ fn timeline(
     tables: &[String],
     windows: &[Result<Value, String>],
     backups: &[Value],
-) -> Markup {
+) -> Html {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let backup_times = |table: &String| {
         let of_table = backups.iter().filter(|backup| backup["TableName"] == *table);
@@ -150,7 +150,7 @@ fn timeline(
     widgets::table("Recovery windows", &["Table", &axis, ""], rows)
 }
 
-fn backup_list(visit: &PageRequest, region: &str, response: &Value) -> Markup {
+fn backup_list(visit: &PageRequest, region: &str, response: &Value) -> Html {
     let backups = list(response, "BackupSummaries");
     if backups.is_empty() {
         return widgets::empty_state("No backups were found in this region.");

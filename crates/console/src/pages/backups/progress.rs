@@ -3,7 +3,7 @@
 use crate::pages::format::{self, count, or_unknown};
 use crate::pages::widgets;
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::calls;
 use meridian_admin::types::TableState;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns `None` unless the table was created by a restore and the session may see its progress.
-pub async fn render(visit: &PageRequest<'_>, region: &str, table: &str) -> Option<Markup> {
+pub async fn render(visit: &PageRequest<'_>, region: &str, table: &str) -> Option<Html> {
     let client = visit.credentials().admin(&visit.snapshot.ready_nodes(region).first()?.admin);
     let call = calls::restore_progress(table);
     let restore = tokio::time::timeout(TIMEOUT, client.send(&call)).await.ok()?.ok()?;

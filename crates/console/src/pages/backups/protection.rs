@@ -3,12 +3,12 @@
 use crate::pages::format::{self, or_unknown};
 use crate::pages::widgets::{self, Tone, badge};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::types::TableProtection;
 use std::time::Duration;
 
 /// `tables` are the names on the current page.
-pub fn table(visit: &PageRequest<'_>, region: &str, tables: &[String]) -> Markup {
+pub fn table(visit: &PageRequest<'_>, region: &str, tables: &[String]) -> Html {
     let all = visit.snapshot.region(region).map_or(&[][..], |view| &view.status.backups);
     let shown: Vec<&TableProtection> =
         all.iter().filter(|row| tables.contains(&row.table)).collect();
@@ -45,7 +45,7 @@ pub fn table(visit: &PageRequest<'_>, region: &str, tables: &[String]) -> Markup
     html! { (widgets::stale_badge(visit, region)) (widgets::table("Protection", &headings, rows)) }
 }
 
-fn state(row: &TableProtection) -> Markup {
+fn state(row: &TableProtection) -> Html {
     let errors =
         [("Restore test failed", &row.restore_test_error), ("Copy failed", &row.copy_error)];
     let damaged = Vec::from_iter(row.damaged_backups.iter().map(u64::to_string)).join(", ");

@@ -7,7 +7,7 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{action_form, table};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::json::{list, text};
 use serde_json::Value;
 
@@ -75,7 +75,7 @@ fn summary(output: &Value, is_preview: bool) -> String {
 }
 
 /// Renders the command's output. A preview also links to `review`, passing the period that it has covered.
-pub fn result(output: &Value, review: Option<&str>) -> Markup {
+pub fn result(output: &Value, review: Option<&str>) -> Html {
     let examples = list(output, "examples");
     let skipped_items = list(output, "left");
     let total: u64 =

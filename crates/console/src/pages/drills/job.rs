@@ -10,7 +10,7 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, badge, command};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::types::{Evacuation, Split};
 use meridian_client::json::{list, text};
 use meridian_drill::cli::progress::EVENT_PREFIX;
@@ -53,7 +53,7 @@ pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
 }
 
 /// `is_green` is absent from the report of an earlier release.
-pub fn verdict_badge(verdict: &str, is_green: Option<bool>) -> Markup {
+pub fn verdict_badge(verdict: &str, is_green: Option<bool>) -> Html {
     match (verdict, is_green) {
         ("passed", Some(true)) => badge(Tone::Good, "Passed"),
         ("passed", Some(false)) => badge(Tone::Warning, "Passed with reservations"),
@@ -64,11 +64,11 @@ pub fn verdict_badge(verdict: &str, is_green: Option<bool>) -> Markup {
 }
 
 /// The verdict in the JSON of a drill or of the report of a period.
-pub fn report_badge(report: &Value) -> Markup {
+pub fn report_badge(report: &Value) -> Html {
     verdict_badge(text(report, "verdict"), report["is_green"].as_bool())
 }
 
-pub fn state(job: &Job) -> Markup {
+pub fn state(job: &Job) -> Html {
     let progress = job.progress.borrow();
     match &progress.end {
         None if progress.is_interrupted => badge(Tone::Warning, "Reverting its changes"),
@@ -94,7 +94,7 @@ fn events(job: &Job) -> Vec<(f64, String)> {
 }
 
 /// The events of a drill so far, and its conclusion.
-pub fn event_list(job: &Job) -> Markup {
+pub fn event_list(job: &Job) -> Html {
     let events = events(job);
     let progress = job.progress.borrow();
     let last_line = progress
@@ -116,7 +116,7 @@ pub fn event_list(job: &Job) -> Markup {
     }
 }
 
-fn timeline(visit: &PageRequest, job: &Job) -> Markup {
+fn timeline(visit: &PageRequest, job: &Job) -> Html {
     let now = Instant::now();
     let events = events(job);
     let end = job.progress.borrow().end.as_ref().map_or(now, |end| end.at);
@@ -144,7 +144,7 @@ fn timeline(visit: &PageRequest, job: &Job) -> Markup {
 }
 
 /// The result of a command that has ended.
-fn outcome(job: &Job) -> Markup {
+fn outcome(job: &Job) -> Html {
     let progress = job.progress.borrow();
     let Some(end) = progress.end.as_ref().filter(|end| end.output.is_object()) else {
         return html! {};
@@ -176,7 +176,7 @@ fn outcome(job: &Job) -> Markup {
     }
 }
 
-fn evacuation(output: &Value) -> Markup {
+fn evacuation(output: &Value) -> Html {
     let evacuation = serde_json::from_value::<Evacuation>(output.clone());
     let fate = evacuation.map_or("", |evacuation| evacuation.fate_of_writes());
     html! {
@@ -190,7 +190,7 @@ fn evacuation(output: &Value) -> Markup {
 }
 
 /// The plain fields of a command's result. Its lists can contain keys of items, which need the permission `operate`.
-fn result(output: &Value) -> Markup {
+fn result(output: &Value) -> Html {
     let Some(fields) = output.as_object() else { return html! {} };
     let splits = fields.get("splits").cloned().map(serde_json::from_value::<Vec<Split>>);
     html! {
@@ -211,7 +211,7 @@ fn result(output: &Value) -> Markup {
     }
 }
 
-fn log(job: &Job) -> Markup {
+fn log(job: &Job) -> Html {
     let progress = job.progress.borrow();
     html! {
         @if !progress.lines.is_empty() {

@@ -13,7 +13,7 @@ use crate::options::Source;
 use crate::parameters::link;
 use crate::reports::{self, SavedReport};
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 use meridian_admin::health::summary::{RegionCondition, RegionLine};
 use meridian_admin::types::RegionState;
 use meridian_client::json::{list, text};
@@ -47,7 +47,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
 }
 
 /// The one action that the state of the region allows.
-pub fn region_buttons(visit: &PageRequest, name: &str) -> Markup {
+pub fn region_buttons(visit: &PageRequest, name: &str) -> Html {
     let regions = &visit.health().summary.regions;
     let Some(region) = visit.health().region(name).filter(|_| regions.len() > 1) else {
         return html! {};
@@ -78,7 +78,7 @@ pub fn region_buttons(visit: &PageRequest, name: &str) -> Markup {
     }
 }
 
-fn start_form(visit: &PageRequest) -> Result<Markup, Refusal> {
+fn start_form(visit: &PageRequest) -> Result<Html, Refusal> {
     if visit.snapshot.cluster.router.is_empty() {
         return Ok(
             html! { p { "Drills need a cluster with a router. This command starts one, with its own console:" } (command("meridian playground")) },
@@ -109,7 +109,7 @@ fn start_form(visit: &PageRequest) -> Result<Markup, Refusal> {
     })
 }
 
-fn regions(visit: &PageRequest) -> Markup {
+fn regions(visit: &PageRequest) -> Html {
     let snapshot = &visit.snapshot;
     let rows = html! {
         @for name in snapshot.region_names() {
@@ -128,7 +128,7 @@ fn regions(visit: &PageRequest) -> Markup {
     }
 }
 
-fn period_form(visit: &PageRequest) -> Markup {
+fn period_form(visit: &PageRequest) -> Html {
     let content = html! {
         p.dim { "One printable page judges the drills, outages and restore tests of a period by the objectives." }
         div.row {
@@ -149,7 +149,7 @@ fn worst_trial_value(report: &SavedReport, figure: &str) -> Option<f64> {
     values.reduce(f64::max)
 }
 
-fn report_list(reports: &[SavedReport]) -> Markup {
+fn report_list(reports: &[SavedReport]) -> Html {
     let measured: Vec<&SavedReport> = reports
         .iter()
         .rev()
@@ -157,7 +157,7 @@ fn report_list(reports: &[SavedReport]) -> Markup {
         .collect();
     // The chart escapes all its texts.
     let chart = |title, figure| {
-        PreEscaped(bars(
+        Html::from_already_escaped(bars(
             title,
             "ms",
             "drill",

@@ -7,7 +7,7 @@ use crate::pages::format::{self, UNKNOWN, or_unknown, plural};
 use crate::pages::widgets::{self, Tone, badge};
 use crate::visit::PageRequest;
 use futures_util::future::{join, select_ok};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::Body;
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::CallError;
@@ -22,13 +22,13 @@ const DRILL_HEADINGS: [&str; 7] =
 const OUTAGE_HEADINGS: [&str; 7] =
     ["Began", "Event", "Region", "Duration", "Tables", "#Worst RTO", "#Worst RPO"];
 
-pub async fn sections(visit: &PageRequest<'_>) -> Markup {
+pub async fn sections(visit: &PageRequest<'_>) -> Html {
     let runs = calls::runs(&RunsQuery { omit_tables: Some(true), ..RunsQuery::default() });
     let outages = calls::outage_records();
     let (runs, outages) = join(read(visit, &runs), read(visit, &outages)).await;
     let runs = runs.map(|runs| drill_list(&runs));
     let outages = outages.map(|outages| outage_list(&outages));
-    let content = |list: Result<Markup, String>| {
+    let content = |list: Result<Html, String>| {
         list.unwrap_or_else(|message| widgets::notice(Tone::Warning, html! { p { (message) } }))
     };
     html! {
@@ -74,14 +74,14 @@ fn time(ms: u64) -> String {
     format::time_of_seconds(ms as f64 / 1e3)
 }
 
-fn limited_table(label: &str, headings: &[&str], rows: &[Markup]) -> Markup {
+fn limited_table(label: &str, headings: &[&str], rows: &[Html]) -> Html {
     html! {
         (widgets::table(label, headings, html! { @for row in rows.iter().rev().take(ROWS_MAX) { (row) } }))
         @if rows.len() > ROWS_MAX { p.dim { "These are the newest " (ROWS_MAX) " of " (rows.len()) ". The recovery report lists all of them." } }
     }
 }
 
-fn drill_list(runs: &Runs) -> Markup {
+fn drill_list(runs: &Runs) -> Html {
     let rows =
         Vec::from_iter(runs.runs.iter().filter(|run| run.kind == RunKind::Drill).map(drill_row));
     if rows.is_empty() {
@@ -92,7 +92,7 @@ fn drill_list(runs: &Runs) -> Markup {
     limited_table("Past drills", &DRILL_HEADINGS, &rows)
 }
 
-fn drill_row(run: &Run) -> Markup {
+fn drill_row(run: &Run) -> Html {
     html! {
         tr {
             th scope="row" { (time(run.began_ms)) }
@@ -106,7 +106,7 @@ fn drill_row(run: &Run) -> Markup {
     }
 }
 
-fn outage_list(outages: &OutageRecords) -> Markup {
+fn outage_list(outages: &OutageRecords) -> Html {
     let rows =
         Vec::from_iter(outages.records.iter().filter(|it| it.drill.is_none()).map(outage_row));
     match outages.recorded_since_ms {
@@ -121,7 +121,7 @@ fn outage_list(outages: &OutageRecords) -> Markup {
     }
 }
 
-fn outage_row(record: &OutageRecord) -> Markup {
+fn outage_row(record: &OutageRecord) -> Html {
     let worst = record.worst_figures();
     let describe = |figure: Option<Figure>| or_unknown(figure, |it| it.describe(milliseconds));
     let tables = record.application_tables().count() + record.tables_omitted as usize;

@@ -8,7 +8,7 @@ use crate::pages::widgets::{self, Tone, badge, command, review_button};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use serde_json::Value;
 
@@ -47,7 +47,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
 }
 
 /// Tabs that link to the page at `path` in each syntax.
-pub(super) fn syntax_tabs(visit: &PageRequest, path: &str, fields: &[(&str, &str)]) -> Markup {
+pub(super) fn syntax_tabs(visit: &PageRequest, path: &str, fields: &[(&str, &str)]) -> Html {
     let current = Syntax::named(visit.parameters.text("format"));
     let tab = |label: &str, name: &str| {
         let href = link(path, &[fields, &[("format", name)]].concat());
@@ -60,7 +60,7 @@ async fn read(visit: &PageRequest<'_>, region: &str, table: &str, key: &Value) -
     visit.api(region).await?.item(table, key).await
 }
 
-fn panel(visit: &PageRequest, region: &str, table: &str, key: &Value, read: &Read) -> Markup {
+fn panel(visit: &PageRequest, region: &str, table: &str, key: &Value, read: &Read) -> Html {
     let key = key.to_string();
     let syntax = visit.parameters.text("format");
     let fields = [("region", region), ("table", table), ("key", &key), ("format", syntax)];

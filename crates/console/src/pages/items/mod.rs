@@ -14,7 +14,7 @@ use super::widgets::{self, command, hidden_field, region_tabs, table_field, tabs
 use crate::api::{indexes, key_type, parse_object};
 use crate::parameters::{Parameters, link};
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Items, "Items", body).with_controls(controls))
 }
 
-fn table_list(visit: &PageRequest, region: &str, names: &[String]) -> Markup {
+fn table_list(visit: &PageRequest, region: &str, names: &[String]) -> Html {
     if names.is_empty() {
         return html! {
             (widgets::empty_state("This region has no tables."))
@@ -71,7 +71,7 @@ fn table_list(visit: &PageRequest, region: &str, names: &[String]) -> Markup {
     }
 }
 
-async fn browse(visit: &PageRequest<'_>, region: &str, name: &str) -> Result<Markup, String> {
+async fn browse(visit: &PageRequest<'_>, region: &str, name: &str) -> Result<Html, String> {
     let api = visit.api(region).await?;
     let form = &visit.parameters;
     let table = api.describe(name).await?;
@@ -116,7 +116,7 @@ async fn browse(visit: &PageRequest<'_>, region: &str, name: &str) -> Result<Mar
     })
 }
 
-fn key_field(form: &Parameters, table: &Value, position: usize, part: &Value) -> Markup {
+fn key_field(form: &Parameters, table: &Value, position: usize, part: &Value) -> Html {
     let name = text(part, "AttributeName");
     let field = format!("key{position}");
     let comparison = format!("comparison{position}");

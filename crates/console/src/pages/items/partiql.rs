@@ -5,7 +5,7 @@ use super::select;
 use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{Tone, action_form, command, notice, region_tabs};
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::list;
 use meridian_expression::partiql::Statement;
@@ -39,7 +39,7 @@ async fn execute(
     visit: &PageRequest<'_>,
     text: &str,
     statement: &Statement,
-) -> Result<Markup, Refusal> {
+) -> Result<Html, Refusal> {
     let region = visit.region("region")?;
     let mut request = json!({"Statement": text});
     if let Some(token) = visit.parameters.get("next") {
@@ -72,7 +72,7 @@ fn page(
     visit: &PageRequest,
     statement: &str,
     confirmation: Option<&str>,
-    result: Markup,
+    result: Html,
 ) -> Result<Page, Refusal> {
     let region = visit.chosen_region()?;
     let table = visit.parameters.text("table");

@@ -4,7 +4,7 @@ use crate::api::{key_names, key_of};
 use crate::pages::format::preview;
 use crate::pages::widgets;
 use crate::parameters::link;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::json::text;
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ pub const ITEMS_PER_PAGE: usize = 25;
 const COLUMNS_MAX: usize = 12;
 
 /// `description` is that of the table, or null if it is not known.
-pub fn table(region: &str, description: &Value, items: &[Value]) -> Markup {
+pub fn table(region: &str, description: &Value, items: &[Value]) -> Html {
     if items.is_empty() {
         return widgets::empty_state("This page has no items.");
     }

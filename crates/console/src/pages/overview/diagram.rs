@@ -6,7 +6,7 @@ use crate::monitor::snapshot::Snapshot;
 use crate::pages::format::{count, or_unknown, plural};
 use crate::pages::widgets::{Tone, badge, region_state, staleness};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::readable;
 
 /// Sizes in user units. Each region has a column.
@@ -24,7 +24,7 @@ struct Column<'a> {
     region: &'a str,
 }
 
-pub fn draw(visit: &PageRequest) -> Markup {
+pub fn draw(visit: &PageRequest) -> Html {
     let snapshot = &visit.snapshot;
     let names = snapshot.region_names();
     let width = COLUMN * names.len() as f64;
@@ -56,7 +56,7 @@ fn center(column: usize) -> f64 {
     COLUMN * (column as f64 + 0.5)
 }
 
-fn router(snapshot: &Snapshot, x: f64) -> Markup {
+fn router(snapshot: &Snapshot, x: f64) -> Html {
     let responding = snapshot.routers.values().filter(|router| router.current().is_some()).count();
     let (tone, text) = match (responding, snapshot.routers.len()) {
         (0, _) if snapshot.is_pending() => (Tone::Neutral, "Router".to_owned()),
@@ -72,7 +72,7 @@ fn router(snapshot: &Snapshot, x: f64) -> Markup {
     }
 }
 
-fn route(snapshot: &Snapshot, name: &str, from: f64, to: f64, top: f64) -> Markup {
+fn route(snapshot: &Snapshot, name: &str, from: f64, to: f64, top: f64) -> Html {
     let routers: Vec<_> =
         snapshot.router_statuses().filter(|(status, _)| status.region == name).collect();
     let rate: f64 =
@@ -103,7 +103,7 @@ fn ready_nodes(snapshot: &Snapshot, name: &str) -> (Tone, String) {
 }
 
 /// What the diagram says about a region, for a window that is too narrow for the diagram.
-pub fn region_text(visit: &PageRequest, name: &str) -> Markup {
+pub fn region_text(visit: &PageRequest, name: &str) -> Html {
     let (tone, state) = region_state(visit, name);
     let (nodes_tone, nodes) = ready_nodes(&visit.snapshot, name);
     let replication = visit.health().region(name).and_then(|line| line.replication.as_deref());
@@ -117,7 +117,7 @@ pub fn region_text(visit: &PageRequest, name: &str) -> Markup {
     }
 }
 
-fn region(visit: &PageRequest, name: &str) -> Markup {
+fn region(visit: &PageRequest, name: &str) -> Html {
     let snapshot = &visit.snapshot;
     let (tone, state) = region_state(visit, name);
     let (nodes_tone, nodes) = ready_nodes(snapshot, name);
@@ -139,7 +139,7 @@ fn region(visit: &PageRequest, name: &str) -> Markup {
     }
 }
 
-fn replication_link(snapshot: &Snapshot, left: Column<'_>, right: Column<'_>, top: f64) -> Markup {
+fn replication_link(snapshot: &Snapshot, left: Column<'_>, right: Column<'_>, top: f64) -> Html {
     let Column { index: left_index, region: left } = left;
     let Column { index: right_index, region: right } = right;
     let distance = (right_index - left_index) as f64;

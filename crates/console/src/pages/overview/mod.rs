@@ -16,7 +16,7 @@ use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
 use crate::scenarios::REGION_LOSS;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::problems;
 use meridian_drill::workload::sample::TABLE as SAMPLE_TABLE;
 use std::time::Duration;
@@ -59,7 +59,7 @@ pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
 }
 
 /// Offers the playground's sample table and its traffic.
-fn sample(visit: &PageRequest) -> Markup {
+fn sample(visit: &PageRequest) -> Html {
     let Some(sample) = &visit.app.options.sample else { return html! {} };
     html! {
         section.card {
@@ -75,7 +75,7 @@ fn sample(visit: &PageRequest) -> Markup {
     }
 }
 
-fn recent_drill(visit: &PageRequest) -> Markup {
+fn recent_drill(visit: &PageRequest) -> Html {
     let drill = visit.jobs().into_iter().find(|job| job.is_drill());
     let drill = drill.filter(|job| {
         job.progress.borrow().end.as_ref().is_none_or(|end| end.at.elapsed() < DRILL_SHOWN_FOR)
@@ -99,7 +99,7 @@ fn recent_drill(visit: &PageRequest) -> Markup {
     }
 }
 
-fn region_actions(visit: &PageRequest, name: &str) -> Markup {
+fn region_actions(visit: &PageRequest, name: &str) -> Html {
     let snapshot = &visit.snapshot;
     // While a region is out of service, the next step is the only action.
     let health = visit.health();
@@ -123,7 +123,7 @@ fn region_actions(visit: &PageRequest, name: &str) -> Markup {
     }
 }
 
-fn traffic(visit: &PageRequest, span: Span) -> Markup {
+fn traffic(visit: &PageRequest, span: Span) -> Html {
     let rates = visit.snapshot.rates(None);
     let latency = |quantile| {
         or_unknown(
@@ -151,7 +151,7 @@ fn traffic(visit: &PageRequest, span: Span) -> Markup {
     }
 }
 
-fn faults(visit: &PageRequest) -> Markup {
+fn faults(visit: &PageRequest) -> Html {
     let faults = visit.snapshot.faults();
     let rows = html! {
         @for active in &faults {

@@ -12,11 +12,11 @@ use crate::pages::format::plural;
 use crate::pages::widgets::{self, command, review_button};
 use crate::parameters::link;
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::summary::Step;
 use meridian_admin::health::{Command, Finding, Runbook};
 
-pub fn card(visit: &PageRequest) -> Markup {
+pub fn card(visit: &PageRequest) -> Html {
     let health = visit.health();
     let summary = &health.summary;
     let (tone, label) = widgets::cluster_state(health);
@@ -39,7 +39,7 @@ pub fn card(visit: &PageRequest) -> Markup {
     }
 }
 
-fn next_step(visit: &PageRequest, step: &Step) -> Markup {
+fn next_step(visit: &PageRequest, step: &Step) -> Html {
     html! {
         div.step #next {
             p.split { span { strong { "Next: " } (widgets::message(&step.advice)) (if step.command.is_some() { ":" } else { "." }) } @if let Some(runbook) = step.runbook { (runbook_link(runbook)) } }
@@ -56,14 +56,14 @@ fn next_step(visit: &PageRequest, step: &Step) -> Markup {
 }
 
 /// The button for a command, if the console can perform it, and its command line.
-fn action(visit: &PageRequest, line: &Command) -> Markup {
+fn action(visit: &PageRequest, line: &Command) -> Html {
     html! {
         @if let Some(button) = button(visit, line) { div.row.main-action { (button) } }
         (command_line(visit, line))
     }
 }
 
-fn button(visit: &PageRequest, line: &Command) -> Option<Markup> {
+fn button(visit: &PageRequest, line: &Command) -> Option<Html> {
     let flag = |is_set: bool| if is_set { "yes" } else { "" };
     match line {
         Command::Fail { region, is_without_majority, is_forced } => {
@@ -105,19 +105,19 @@ fn button(visit: &PageRequest, line: &Command) -> Option<Markup> {
     }
 }
 
-fn command_line(visit: &PageRequest, line: &Command) -> Markup {
+fn command_line(visit: &PageRequest, line: &Command) -> Html {
     match line {
         Command::Host(line) => command(line),
         _ => command(&format!("{line} {}", visit.displayed_flags())),
     }
 }
 
-fn runbook_link(runbook: Runbook) -> Markup {
+fn runbook_link(runbook: Runbook) -> Html {
     html! { a href=(link("/runbook", &[("name", runbook.page())])) { "Runbook" } }
 }
 
 /// Every finding of `admin status`.
-fn details(visit: &PageRequest) -> Markup {
+fn details(visit: &PageRequest) -> Html {
     let report = &visit.health().report;
     let kinds = [
         ("problem", &report.problems),
@@ -136,7 +136,7 @@ fn details(visit: &PageRequest) -> Markup {
     }
 }
 
-fn finding(visit: &PageRequest, finding: &Finding) -> Markup {
+fn finding(visit: &PageRequest, finding: &Finding) -> Html {
     // The next step of the cluster already covers a region that is down.
     let has_advice = finding.silent_region().is_none() && visit.app.jobs.running_drill().is_none();
     html! {

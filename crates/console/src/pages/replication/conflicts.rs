@@ -6,7 +6,7 @@ use crate::pages::widgets::{self, command, table_field};
 use crate::parameters::link;
 use crate::visit::PageRequest;
 use futures_util::future::join_all;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::calls;
 use meridian_admin::client::CallError;
 use meridian_admin::types::{Conflict, ConflictingWrite};
@@ -21,7 +21,7 @@ const ROWS_MAX: usize = 100;
 const CHOSEN_TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_millis(600);
 
-pub async fn section(visit: &PageRequest<'_>) -> Markup {
+pub async fn section(visit: &PageRequest<'_>) -> Html {
     let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
     let global =
         views.flat_map(|view| &view.tables).filter(|(_, table)| !table.replicas.is_empty());
@@ -100,7 +100,7 @@ async fn read(
     }
 }
 
-fn rows(conflicts: &[Conflict]) -> Markup {
+fn rows(conflicts: &[Conflict]) -> Html {
     let side = |side: &ConflictingWrite| {
         // A version begins with its time in milliseconds.
         let ms = side.version.split(':').next().and_then(|ms| ms.parse::<u64>().ok());

@@ -12,7 +12,7 @@ use super::widgets;
 use crate::monitor::history::{Metric, Scope};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::readable;
 
 pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
@@ -43,7 +43,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Replication, "Replication", body).live(visit, 2, &[("refresh", "lag")]))
 }
 
-fn lag(visit: &PageRequest, span: Span) -> Markup {
+fn lag(visit: &PageRequest, span: Span) -> Html {
     let lines = visit.app.monitor.with_history(|history| {
         charts::series_by_subject(Scope::Link, history.subjects(Scope::Link), Metric::Lag)
     });

@@ -5,13 +5,13 @@ use crate::pages::widgets::{self, Tone, badge};
 use crate::parameters::link;
 use crate::reports::{self, SavedReport};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::Body;
 use meridian_admin::types::{Failback, StrandedOutcome};
 
 const ROWS_MAX: usize = 100;
 
-pub async fn section(visit: &PageRequest<'_>) -> Markup {
+pub async fn section(visit: &PageRequest<'_>) -> Html {
     let root = visit.app.options.reports.clone();
     let failbacks =
         tokio::task::spawn_blocking(move || reports::failbacks(&root)).await.unwrap_or_default();
@@ -28,7 +28,7 @@ pub async fn section(visit: &PageRequest<'_>) -> Markup {
     }
 }
 
-fn failback(visit: &PageRequest, saved: &SavedReport) -> Markup {
+fn failback(visit: &PageRequest, saved: &SavedReport) -> Html {
     let Ok(Failback { region, stranded: writes, .. }) = Failback::from_json(&saved.content) else {
         return html! { summary { "The failback saved at " (format::time(saved.written)) " cannot be read." } };
     };

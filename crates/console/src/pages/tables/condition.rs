@@ -10,14 +10,14 @@ use super::protection;
 use crate::pages::format::{self, UNKNOWN};
 use crate::pages::widgets::{self, Tone, badge};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::{assessments, format_table_names};
 use meridian_admin::tool_tables::is_application_table;
 use meridian_admin::types::{CopyCondition, Figure, TableAssessment, TableCondition, TableCopy};
 use meridian_client::readable;
 use std::collections::BTreeSet;
 
-fn condition_badge(condition: &TableCondition) -> Markup {
+fn condition_badge(condition: &TableCondition) -> Html {
     match condition {
         TableCondition::Protected => badge(Tone::Good, "Protected"),
         TableCondition::SingleCopy => badge(Tone::Warning, "Single copy"),
@@ -28,7 +28,7 @@ fn condition_badge(condition: &TableCondition) -> Markup {
 }
 
 /// A table's `TableStatus`. `Active` says nothing about its protection, so it has no color.
-pub(super) fn lifecycle(status: &str) -> Markup {
+pub(super) fn lifecycle(status: &str) -> Html {
     if status == "ACTIVE" {
         html! { "Active" }
     } else {
@@ -56,7 +56,7 @@ fn find<'v>(visit: &'v PageRequest, name: &str) -> Result<&'v TableAssessment, S
     position.map(|it| &all[it]).map_err(|_| "The last assessment lacks this table.".to_owned())
 }
 
-fn unknown(reason: &str) -> Markup {
+fn unknown(reason: &str) -> Html {
     html! { p { (condition_badge(&TableCondition::Unknown)) " " span.dim { (reason) } } }
 }
 
@@ -64,7 +64,7 @@ fn list(names: &[String]) -> String {
     if names.is_empty() { UNKNOWN.to_owned() } else { names.join(", ") }
 }
 
-pub(super) fn table_badge(visit: &PageRequest, name: &str) -> Markup {
+pub(super) fn table_badge(visit: &PageRequest, name: &str) -> Html {
     match find(visit, name) {
         Ok(table) => html! { span title=[&table.risk] { (condition_badge(&table.condition)) } },
         Err(reason) => {
@@ -74,7 +74,7 @@ pub(super) fn table_badge(visit: &PageRequest, name: &str) -> Markup {
 }
 
 /// Names the tables that are down, in whichever region they are.
-pub(super) fn down_notice(visit: &PageRequest) -> Markup {
+pub(super) fn down_notice(visit: &PageRequest) -> Html {
     let all = current(visit).unwrap_or_default().iter();
     let down = all.filter(|table| table.condition == TableCondition::Down);
     let names: BTreeSet<&str> = down.map(|it| it.table.as_str()).collect();
@@ -84,7 +84,7 @@ pub(super) fn down_notice(visit: &PageRequest) -> Markup {
 }
 
 /// All tables, grouped by their condition.
-pub fn summary(visit: &PageRequest) -> Markup {
+pub fn summary(visit: &PageRequest) -> Html {
     html! {
         h2 { "Table conditions" }
         @match current(visit).map(assessments::groups) {
@@ -118,7 +118,7 @@ fn copy_state(copy: &TableCopy) -> String {
 }
 
 /// The whole assessment of one table, with its objective and its outlook.
-pub(super) fn section(visit: &PageRequest, name: &str) -> Markup {
+pub(super) fn section(visit: &PageRequest, name: &str) -> Html {
     html! {
         section.card {
             @match find(visit, name) {

@@ -8,13 +8,13 @@ use crate::monitor::snapshot::TableView;
 use crate::pages::format;
 use crate::pages::widgets::{self, status_badge};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::json::{list, text};
 use meridian_drill::workload::strong::is_strong;
 use serde_json::Value;
 
 /// Empty if the table has no other region and cannot become strong. `table` is null if it could not be described.
-pub fn section(visit: &PageRequest, region: &str, name: &str, table: &Value) -> Markup {
+pub fn section(visit: &PageRequest, region: &str, name: &str, table: &Value) -> Html {
     let fields = widgets::hidden_field(&[("region", region), ("table", name)]);
     let body = if is_strong(table) {
         Some(strong_section(table, fields))
@@ -26,7 +26,7 @@ pub fn section(visit: &PageRequest, region: &str, name: &str, table: &Value) -> 
     html! { @if let Some(body) = body { section.card { h2 { "Consistency between regions" } (body) } } }
 }
 
-fn strong_section(table: &Value, fields: Markup) -> Markup {
+fn strong_section(table: &Value, fields: Html) -> Html {
     let witness = list(table, "GlobalTableWitnesses").first();
     let regions =
         list(table, "Replicas").iter().chain(witness).map(|member| text(member, "RegionName"));
@@ -48,7 +48,7 @@ fn strong_section(table: &Value, fields: Markup) -> Markup {
     }
 }
 
-fn regional_section(visit: &PageRequest, region: &str, fields: Markup) -> Option<Markup> {
+fn regional_section(visit: &PageRequest, region: &str, fields: Html) -> Option<Html> {
     let mut others = visit.snapshot.region_names();
     others.retain(|other| *other != region);
     let choice = |field: &str, label: &str, chosen: &str| {
@@ -71,8 +71,8 @@ fn asynchronous_section(
     visit: &PageRequest,
     region: &str,
     name: &str,
-    fields: Markup,
-) -> Option<Markup> {
+    fields: Html,
+) -> Option<Html> {
     let table = visit.snapshot.latest_region(region)?.tables.get(name)?;
     (table.replicas.len() > 1 && !table.is_strong).then(|| {
         html! {
@@ -91,7 +91,7 @@ fn asynchronous_section(
 }
 
 /// The write region and the read share.
-fn route(table: &TableView, fields: &Markup) -> Markup {
+fn route(table: &TableView, fields: &Html) -> Html {
     let write_region = table.route.write_region.as_ref();
     let share = table.route.read_share.as_ref();
     let options = |chosen: Option<&String>| {

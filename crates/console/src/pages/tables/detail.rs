@@ -10,7 +10,7 @@ use crate::pages::layout::{Page, Section};
 use crate::pages::widgets::{self, Tone, action_form, badge, region_tabs, status_badge};
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
 use meridian_client::readable;
@@ -80,7 +80,7 @@ fn key(table: &Value, description: &Value) -> String {
     attributes.collect::<Vec<_>>().join(", ")
 }
 
-fn settings(table: &Value, expiry: &Value, recovery: &Value) -> Markup {
+fn settings(table: &Value, expiry: &Value, recovery: &Value) -> Html {
     let word = |value: &Value| or_unknown(value.as_str(), format::sentence_case);
     let expiry = &expiry["TimeToLiveDescription"];
     let stream = &table["StreamSpecification"];
@@ -104,7 +104,7 @@ fn settings(table: &Value, expiry: &Value, recovery: &Value) -> Markup {
     }
 }
 
-fn replicas(visit: &PageRequest, chosen_region: &str, table: &Value) -> Markup {
+fn replicas(visit: &PageRequest, chosen_region: &str, table: &Value) -> Html {
     let name = text(table, "TableName");
     let lag = |origin: &str, target: &str| {
         let lag_ms = visit
@@ -142,7 +142,7 @@ fn replicas(visit: &PageRequest, chosen_region: &str, table: &Value) -> Markup {
     widgets::table("Replicas", &["Region", "Status", "#Lag to replica", "#Lag from replica"], rows)
 }
 
-fn index_list(table: &Value) -> Markup {
+fn index_list(table: &Value) -> Html {
     let vector = table["VectorIndexes"].as_array().into_iter().flatten().map(|it| ("vector", it));
     let all: Vec<_> = indexes(table).chain(vector).collect();
     if all.is_empty() {

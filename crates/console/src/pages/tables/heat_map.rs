@@ -5,7 +5,7 @@ use crate::monitor::snapshot::Partition;
 use crate::pages::format::{self, UNKNOWN, count, or_unknown};
 use crate::pages::widgets::{self, Tone, badge, review_button};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use std::collections::BTreeSet;
 
 /// The number of shades above zero.
@@ -14,7 +14,7 @@ const SHADES: f64 = 4.0;
 const HOT_PER_S_MIN: f64 = 20.0;
 
 /// Empty if the session may not see the partitions.
-pub async fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Markup {
+pub async fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Html {
     let Some(view) = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(table))
     else {
         return html! {};
@@ -60,7 +60,7 @@ pub async fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Mark
     }
 }
 
-fn state(partition: &Partition) -> Markup {
+fn state(partition: &Partition) -> Html {
     match (partition.is_splitting, partition.is_moving) {
         (true, _) => badge(Tone::Warning, "Splitting"),
         (false, true) => badge(Tone::Warning, "Moving"),
@@ -68,7 +68,7 @@ fn state(partition: &Partition) -> Markup {
     }
 }
 
-fn leader(partition: &Partition) -> Markup {
+fn leader(partition: &Partition) -> Html {
     match partition.leader {
         _ if partition.lacks_leader => badge(Tone::Bad, "No leader"),
         _ if partition.is_asleep => badge(Tone::Neutral, "Asleep"),
@@ -76,7 +76,7 @@ fn leader(partition: &Partition) -> Markup {
     }
 }
 
-fn cell(partition: &Partition, node: u64, load: &TableLoad, hottest: f64) -> Markup {
+fn cell(partition: &Partition, node: u64, load: &TableLoad, hottest: f64) -> Html {
     let rate = load.get(&(partition.id, node)).and_then(|replica| replica.requests_per_s);
     let shade = (rate.unwrap_or(0.0) / hottest * SHADES).ceil();
     html! {

@@ -17,7 +17,7 @@ use crate::api::key_names;
 use crate::monitor::snapshot::TableView;
 use crate::parameters::link;
 use crate::visit::{PageRequest, Refusal};
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_client::dynamo::Operation;
 use meridian_client::json::{list, text};
 use serde_json::Value;
@@ -48,7 +48,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
     Ok(Page::new(Section::Tables, "Tables", body).with_controls(create).live(visit, 3, &[]))
 }
 
-fn row(visit: &PageRequest, region: &str, name: &str, response: &Result<Value, String>) -> Markup {
+fn row(visit: &PageRequest, region: &str, name: &str, response: &Result<Value, String>) -> Html {
     let table = response.as_ref().map_or(&Value::Null, |response| &response["Table"]);
     let replicas = list(table, "Replicas").iter().map(|replica| text(replica, "RegionName"));
     let polled = visit.snapshot.latest_region(region).and_then(|view| view.tables.get(name));
@@ -82,7 +82,7 @@ fn row(visit: &PageRequest, region: &str, name: &str, response: &Result<Value, S
     }
 }
 
-fn write_region(visit: &PageRequest, region: &str, table: &TableView) -> Markup {
+fn write_region(visit: &PageRequest, region: &str, table: &TableView) -> Html {
     let is_global = table.is_strong || table.replicas.len() > 1;
     let write_region_name = table.route.write_region.as_deref().or((!is_global).then_some(region));
     html! {

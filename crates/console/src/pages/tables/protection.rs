@@ -7,7 +7,7 @@ use crate::pages::readiness;
 use crate::pages::widgets;
 use crate::parameters::link;
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::health::summary::RegionCondition;
 use meridian_admin::protection::RECOVERY_DAYS_MAX;
 use meridian_admin::tool_tables::is_application_table;
@@ -42,7 +42,7 @@ pub(super) fn objective(visit: &PageRequest, name: &str) -> String {
     if limits.is_empty() { "None".to_owned() } else { limits.join(", ") }
 }
 
-pub(super) fn outlook_table(visit: &PageRequest, table: &TableAssessment) -> Markup {
+pub(super) fn outlook_table(visit: &PageRequest, table: &TableAssessment) -> Html {
     let mut outlooks = outlooks(visit, &table.table);
     outlooks.retain(|outlook| !visit.snapshot.is_down(outlook.0));
     let rows = html! {
@@ -71,7 +71,7 @@ pub(super) fn is_offered(visit: &PageRequest, name: &str) -> bool {
 }
 
 /// `table` is the description in `region`. The form is not refreshed, because that would discard input.
-pub(super) fn form(visit: &PageRequest, region: &str, name: &str, table: &Value) -> Markup {
+pub(super) fn form(visit: &PageRequest, region: &str, name: &str, table: &Value) -> Html {
     if table.is_null() || !is_offered(visit, name) {
         return html! {};
     }

@@ -3,11 +3,11 @@
 use crate::pages::format;
 use crate::pages::widgets::{self, Tone, badge};
 use crate::visit::PageRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use meridian_admin::types::TriggerState;
 
 /// Renders nothing for a table without triggers or a Kinesis destination.
-pub fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Markup {
+pub fn section(visit: &PageRequest<'_>, region: &str, table: &str) -> Html {
     let all = visit.snapshot.region(region).map_or(&[][..], |view| &view.status.triggers);
     let shown = Vec::from_iter(all.iter().filter(|row| row.table == table));
     let tone =

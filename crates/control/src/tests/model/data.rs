@@ -78,9 +78,9 @@ impl Data {
             self.withdraw_last_write(region);
             self.cursors[region] = self.cursors[region].map(|it| it.min(Cursor::Backfilled));
         }
-        for other in 0..3 {
+        for (other, cursor) in self.cursors[region].iter_mut().enumerate() {
             if !agree(before, after, [other, other], removed) {
-                self.cursors[region][other] = Cursor::None;
+                *cursor = Cursor::None;
             }
         }
     }
