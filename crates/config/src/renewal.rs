@@ -11,7 +11,6 @@
 use super::{ConfigError, NodeConfig, RouterConfig, TlsConfig};
 use meridian_archive::KeyId;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use tokio::signal::unix::Signal;
 
 const LOG_LEVEL: &str = "log_level";
@@ -25,7 +24,7 @@ pub async fn reload_on_sighup<C>(
     mut hangups: Signal,
     read: impl Fn() -> Result<C, ConfigError>,
     renew: impl Fn(&C) -> Vec<String>,
-) -> Infallible {
+) -> ! {
     loop {
         if hangups.recv().await.is_none() {
             std::future::pending::<()>().await;

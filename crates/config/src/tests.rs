@@ -293,7 +293,7 @@ async fn a_hangup_renews_what_needs_no_restart() {
     };
     tokio::select! {
         () = asking => {}
-        never = renewing => match never {},
+        never = renewing => never,
     }
 
     let open = node(PLAIN).unwrap();

@@ -34,7 +34,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     tracing::info!(clients = %router.local(), regional, admin = %router.local_admin(), "router serves");
     let signal = tokio::select! {
         signal = process::termination_signal() => signal?,
-        never = reload_on_sighup(hangups, read, |new| running.renew(new)) => match never {},
+        never = reload_on_sighup(hangups, read, |new| running.renew(new)) => never,
     };
     tracing::info!(signal, "stopping the router");
     router.stop(STOP_TIMEOUT).await;

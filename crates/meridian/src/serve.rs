@@ -59,7 +59,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     };
     tokio::select! {
         ended = run::node(config, Kind::Cluster, Some(check), None, None) => ended,
-        never = reload_on_sighup(hangups, read, renew) => match never {},
+        never = reload_on_sighup(hangups, read, renew) => never,
     }
 }
 

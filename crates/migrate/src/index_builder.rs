@@ -16,7 +16,6 @@ use crate::tables::{Description, describe};
 use meridian_client::dynamo::Operation;
 use meridian_client::stderr;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -92,7 +91,7 @@ impl IndexBuilder {
     }
 
     /// Changes the indexes in the background, so that `finish` rarely has to wait for a backfill.
-    pub async fn keep_building(&self, has_caught_up: impl Fn() -> bool) -> Infallible {
+    pub async fn keep_building(&self, has_caught_up: impl Fn() -> bool) -> ! {
         let mut reported = String::new();
         loop {
             sleep(CHECK_INTERVAL).await;

@@ -277,7 +277,7 @@ impl Migration {
             biased;
             ended = try_join(copying, follower.run(is_finishing)) => ended.map(|((), end)| end),
             Err(error) = writer.keep_repairing() => Err(error),
-            never = writer.indexes.keep_building(has_caught_up) => match never {},
+            never = writer.indexes.keep_building(has_caught_up) => never,
         }
     }
 

@@ -20,7 +20,6 @@ use futures_util::future::try_join_all;
 use meridian_client::{now_ms, stderr};
 use meridian_model::item_bytes;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -164,7 +163,7 @@ impl Writer {
         Ok(true)
     }
 
-    pub async fn keep_repairing(&self) -> anyhow::Result<Infallible> {
+    pub async fn keep_repairing(&self) -> anyhow::Result<!> {
         loop {
             if !self.repair().await? {
                 sleep(REPAIR_POLL_INTERVAL).await;

@@ -38,7 +38,6 @@ use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task::Task;
 use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tail::Tail;
@@ -147,7 +146,7 @@ impl Archiver {
         closed_ms: &mut u64,
         next_base: &mut Option<NextBaseBackup>,
         maintenance: &mut Maintenance,
-    ) -> Result<Infallible, Interrupted> {
+    ) -> Result<!, Interrupted> {
         let mut busy = Some(self.hosted.sleep_state.keep_awake());
         if self.hosted.pacing.holds_notes() {
             // The cursor of an earlier attempt must not advance while this one reads the log behind it.
@@ -162,7 +161,7 @@ impl Archiver {
         let inherited_base = tokio::select! {
             biased;
             inherited_base = self.await_inherited_base() => inherited_base?,
-            never = self.keep_recording_lag(*closed_ms) => match never {},
+            never = self.keep_recording_lag(*closed_ms) => never,
         };
         let born_ms = self.hosted.replica.marks().birth.map_or(0, |birth| birth.commit_ms);
         let mut description = Description::default();
@@ -205,7 +204,7 @@ impl Archiver {
                 tokio::select! {
                     biased;
                     stored = self.put_segments(&mut progress, upto) => stored?,
-                    never = self.keep_recording_lag(*closed_ms) => match never {},
+                    never = self.keep_recording_lag(*closed_ms) => never,
                 }
                 let commit_ms = time_at(progress.archived);
                 self.log.put_watermark(progress.archived, commit_ms).await?;
@@ -462,7 +461,7 @@ impl Archiver {
     }
 
     /// Keeps recording the lag: over a slow link, uploads can take minutes without failing.
-    async fn keep_recording_lag(&self, before_ms: u64) -> Infallible {
+    async fn keep_recording_lag(&self, before_ms: u64) -> ! {
         loop {
             rt::sleep(MEASURE_INTERVAL).await;
             self.detect_clock_step();

@@ -35,7 +35,6 @@ use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use object_store::path::Path;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -92,7 +91,7 @@ impl Importer {
                 let (Progress { counts, report }, failure) = tokio::select! {
                     biased;
                     filled = self.fill_with_indexes() => filled,
-                    never = self.report_counts() => match never {},
+                    never = self.report_counts() => never,
                 };
                 if let Some(report) = report.finish() {
                     self.upload_error_report(report).await;
@@ -125,7 +124,7 @@ impl Importer {
     }
 
     /// Records the counts for DescribeImport.
-    async fn report_counts(&self) -> Infallible {
+    async fn report_counts(&self) -> ! {
         let mut reported = ImportCounts::default();
         loop {
             rt::sleep(REPORT_INTERVAL).await;

@@ -22,7 +22,6 @@ use meridian_replica::refused::Refused;
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
 use meridian_runtime::long_work::Priority;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{OnceCell, SemaphorePermit, mpsc};
@@ -111,17 +110,17 @@ impl Load {
             if self.is_first_leader {
                 restore.report_progress().await;
             }
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         let turn = tokio::select! {
             biased;
             turn = turns.loading.acquire() => turn,
-            never = waiting => match never {},
+            never = waiting => never,
         };
         let load = tokio::select! {
             biased;
             load = self.fill(objects, parts) => load?,
-            never = restore.keep_reporting() => match never {},
+            never = restore.keep_reporting() => never,
         };
         drop(turn);
         restore.report_progress().await;

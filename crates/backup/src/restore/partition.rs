@@ -14,7 +14,6 @@ use meridian_replica::refused::Refused;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -159,7 +158,7 @@ impl PartitionRestore {
         }
     }
 
-    pub(super) async fn keep_reporting(&self) -> Infallible {
+    pub(super) async fn keep_reporting(&self) -> ! {
         loop {
             rt::sleep(REPORT_INTERVAL).await;
             self.report_progress().await;

@@ -66,7 +66,7 @@ impl Proposer<'_> {
             tokio::select! {
                 biased;
                 filled = fill => filled?,
-                never = self.restore.keep_reporting() => match never {},
+                never = self.restore.keep_reporting() => never,
             }
         }
         if self.restore.archive.node.feature_level().allows(Feature::JobFences) {

@@ -1,7 +1,6 @@
 //! A mock DynamoDB endpoint for tests, which listens on a real socket.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -49,7 +48,7 @@ async fn respond(
     script: Script,
     store: Store,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     if matches!(script, Script::Silent) {
         std::future::pending::<()>().await;
     }

@@ -1,7 +1,6 @@
 //! The monitor's Prometheus metrics and the listener that serves them.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +115,7 @@ impl Metrics {
             };
             let metrics = self.clone();
             let service = service_fn(move |request| {
-                std::future::ready(Ok::<_, Infallible>(metrics.respond(&request)))
+                std::future::ready(Ok::<_, !>(metrics.respond(&request)))
             });
             let connection = http1::Builder::new()
                 .keep_alive(false)

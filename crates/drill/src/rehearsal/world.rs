@@ -6,7 +6,6 @@
 //! and the later version wins. The router fails over from an unresponsive region after a delay.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -558,7 +557,7 @@ async fn answer(
     world: Shared,
     role: Role,
     request: Request<Incoming>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+) -> Result<Response<Full<Bytes>>, !> {
     let path = request.uri().to_string();
     let target =
         request.headers().get("x-amz-target").map(|name| name.to_str().unwrap().to_owned());

@@ -15,7 +15,6 @@ use meridian_config::{DestinationConfig, DestinationKind};
 use meridian_delivery::progress;
 use meridian_node::Node;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 const PREFIX: &str = "dev.";
@@ -123,7 +122,7 @@ pub async fn apply(node: &Node, destinations: &Destinations) -> anyhow::Result<(
 }
 
 /// [`report_with`] for the node of `dev`.
-pub async fn report(node: &Node, destinations: &Destinations) -> Infallible {
+pub async fn report(node: &Node, destinations: &Destinations) -> ! {
     report_with(destinations, || progress::region_progress(&node.context)).await
 }
 
@@ -132,7 +131,7 @@ pub async fn report(node: &Node, destinations: &Destinations) -> Infallible {
 pub async fn report_with<F: Future<Output = Vec<TriggerProgress>>>(
     destinations: &Destinations,
     rows: impl Fn() -> F,
-) -> Infallible {
+) -> ! {
     let handlers = Vec::from_iter(destinations.iter().filter(|(name, _)| name.starts_with(PREFIX)));
     if handlers.is_empty() {
         std::future::pending::<()>().await;

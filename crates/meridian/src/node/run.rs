@@ -121,7 +121,7 @@ pub async fn node(
             Ok(())
         }
         () = admin.wait_for_crash() => return Err(admin.crash(Restart::AfterCrashFault).await),
-        never = dev_triggers::report(&running.node, &handlers), if kind == Kind::Dev => match never {},
+        never = dev_triggers::report(&running.node, &handlers), if kind == Kind::Dev => never,
         error = running.failure() => Err(error),
     };
     running.stop().await;

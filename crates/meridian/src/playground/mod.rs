@@ -174,7 +174,7 @@ async fn start_and_supervise(
     });
     tokio::select! {
         result = log_unexpected_exits(&supervisor, exits, globals.output) => result,
-        never = triggers::report(&supervisor) => match never {},
+        never = triggers::report(&supervisor) => never,
     }
 }
 

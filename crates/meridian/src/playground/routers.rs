@@ -19,7 +19,6 @@ use meridian_config::{RouterConfig, TlsConfig};
 use meridian_router::Router;
 use meridian_server::process;
 use rustix::process::Signal;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -176,7 +175,7 @@ impl RegionRouter {
         tokio::select! {
             () = supervisor.await_region(&self.slot.region, RegionProcesses::Ended) => {}
             how = router.0.wait() => anyhow::bail!("it ended with {how}"),
-            never = self.check_health(supervisor) => match never {},
+            never = self.check_health(supervisor) => never,
         }
         router.0.signal(Signal::KILL);
         // Its successor needs the ports.
@@ -184,7 +183,7 @@ impl RegionRouter {
         Ok(())
     }
 
-    async fn check_health(&self, supervisor: &Supervisor) -> Infallible {
+    async fn check_health(&self, supervisor: &Supervisor) -> ! {
         let url = supervisor.url(loopback_address(self.slot.admin));
         let admin = AdminClient::new(&url, None, HEALTH_TIMEOUT);
         loop {

@@ -7,7 +7,6 @@ use meridian_admin::Body;
 use meridian_admin::calls::{self, Call};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{Consistency, TriggerProgress};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,7 +51,7 @@ pub(super) async fn apply(supervisor: &Supervisor) -> anyhow::Result<()> {
 }
 
 /// Reports the problems of the triggers of `--trigger` on stderr.
-pub(super) async fn report(supervisor: &Supervisor) -> Infallible {
+pub(super) async fn report(supervisor: &Supervisor) -> ! {
     dev_triggers::report_with(supervisor.destinations(), || progress(supervisor)).await
 }
 

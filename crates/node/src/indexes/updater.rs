@@ -17,7 +17,6 @@ use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::cursor_saver::CursorSaver;
 use meridian_replica::tasks::index_pace::IndexPace;
 use meridian_runtime as rt;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,7 +53,7 @@ impl IndexUpdater {
         &self,
         backfill: &mut Backfill,
         lag_after: &mut Position,
-    ) -> Result<Infallible, String> {
+    ) -> Result<!, String> {
         let IndexClient { node, hosted, .. } = &self.client;
         let reader = self.reader();
         if hosted.replica.marks().seal.is_some() && hosted.cursor(reader).is_none() {
@@ -87,11 +86,7 @@ impl IndexUpdater {
     }
 
     /// Follows the change log.
-    async fn follow(
-        &self,
-        mut cursor: Position,
-        lag_after: &mut Position,
-    ) -> Result<Infallible, String> {
+    async fn follow(&self, mut cursor: Position, lag_after: &mut Position) -> Result<!, String> {
         let IndexClient { node, hosted, id, .. } = &self.client;
         let reader = self.reader();
         let mut position = hosted.position();

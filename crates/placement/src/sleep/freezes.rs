@@ -15,7 +15,6 @@ use meridian_partition::Marks;
 use meridian_replication::regions::predates_table_move;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -81,10 +80,7 @@ pub(super) fn is_due(
 /// Publishes in `expedited` the partitions that should sleep immediately to make room for others. The last partitions
 /// stay awake for the usual idle period, because a partition that falls asleep is missing from an evacuation's proof
 /// until the next liveness round.
-pub async fn run(
-    replicas: &LocalReplicas,
-    expedited: watch::Sender<BTreeSet<PartitionId>>,
-) -> Infallible {
+pub async fn run(replicas: &LocalReplicas, expedited: watch::Sender<BTreeSet<PartitionId>>) -> ! {
     let node = &replicas.node;
     let mut states = node.control.watch_global();
     let mut rounds = node.liveness_round.subscribe();

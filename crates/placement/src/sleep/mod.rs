@@ -40,7 +40,6 @@ use meridian_replica::sleep::closed_replicas::{SleepingPartition, can_sleep};
 use meridian_runtime as rt;
 use meridian_transport::{Kind, SLEEPING_PARTITIONS};
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -101,7 +100,7 @@ pub async fn put_to_sleep(replicas: Arc<LocalReplicas>) {
     tokio::select! {
         biased;
         () = scan(&replicas, expedited) => {}
-        never = freezes::run(&replicas, sender) => match never {},
+        never = freezes::run(&replicas, sender) => never,
     }
 }
 
@@ -187,7 +186,7 @@ async fn sleep_together(replicas: &Arc<LocalReplicas>, led: &[Arc<HostedPartitio
     let asleep: BTreeMap<NodeId, BTreeSet<u64>> = tokio::select! {
         biased;
         responses = join_all(responses) => responses.into_iter().collect(),
-        never = stay_awake_if_used(waiting) => match never {},
+        never = stay_awake_if_used(waiting) => never,
     };
     let closed = ready.into_iter().map(|(hosted, point, others)| {
         let is_agreed = hosted.sleep_state.is_falling_asleep()
@@ -205,7 +204,7 @@ async fn sleep_together(replicas: &Arc<LocalReplicas>, led: &[Arc<HostedPartitio
 }
 
 /// Resumes the heartbeats of each leader that receives a request. Without them its lease expires, and it refuses writes.
-async fn stay_awake_if_used(waiting: Vec<Arc<HostedPartition>>) -> Infallible {
+async fn stay_awake_if_used(waiting: Vec<Arc<HostedPartition>>) -> ! {
     let uses = |hosted: &HostedPartition| hosted.uses.load(Ordering::Relaxed);
     let mut unused: Vec<_> = waiting.iter().map(|hosted| (hosted, uses(hosted))).collect();
     loop {

@@ -31,7 +31,7 @@ impl WakerId {
 pub struct ThreadRng;
 
 impl rand::TryRng for ThreadRng {
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
         Ok((rt::random() >> 32) as u32)

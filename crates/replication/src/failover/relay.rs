@@ -24,7 +24,6 @@ use meridian_partition::{ChangeRecord, has_parked_from};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::attempts::Retries;
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 /// Sends one partition's changes of a lost region to another region.
 pub struct Relay {
@@ -52,7 +51,7 @@ impl Relay {
         }
     }
 
-    async fn attempt(&self) -> Result<Infallible, ReplicatorError> {
+    async fn attempt(&self) -> Result<!, ReplicatorError> {
         let hosted = &self.replicator.hosted;
         // The parent delivers the token records on which these changes may depend.
         self.replicator.await_parent().await?;

@@ -100,7 +100,7 @@ impl Replicator {
         }
     }
 
-    async fn attempt(&self) -> Result<std::convert::Infallible, ReplicatorError> {
+    async fn attempt(&self) -> Result<!, ReplicatorError> {
         let region = Consumer::Region(self.target.number);
         if self.hosted.replica.marks().seal.is_some() && self.hosted.cursor(region).is_none() {
             return std::future::pending().await;

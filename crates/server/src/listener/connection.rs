@@ -9,7 +9,6 @@ use hyper::rt::Executor;
 use hyper::server::conn::{http1, http2};
 use hyper::service::HttpService;
 use hyper_util::rt::TokioIo;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
@@ -33,7 +32,7 @@ pub(super) enum Connection<S: HttpService<Incoming>> {
 
 impl<S> Connection<S>
 where
-    S: HttpService<Incoming, ResBody = super::Body, Error = Infallible> + Send,
+    S: HttpService<Incoming, ResBody = super::Body, Error = !> + Send,
     S::Future: Send + 'static,
 {
     pub(super) fn new(io: WatchedIo<TlsIo>, speaks_http2: bool, service: S) -> Self {
@@ -61,7 +60,7 @@ where
 
 impl<S> Future for Connection<S>
 where
-    S: HttpService<Incoming, ResBody = super::Body, Error = Infallible> + Send,
+    S: HttpService<Incoming, ResBody = super::Body, Error = !> + Send,
     S::Future: Send + 'static,
 {
     type Output = hyper::Result<()>;

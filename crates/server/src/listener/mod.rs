@@ -35,7 +35,6 @@ use meridian_base::panics;
 use meridian_client::open_files::{self, Budget};
 use meridian_client::tls::{self, Encryption, MaybeTls, Role};
 use meridian_transport::{Acceptor, Switch, SwitchedIo};
-use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -392,7 +391,7 @@ async fn serve<A: HttpHandler>(
                 connection_auth.record_success();
             }
             let is_last = !speaks_http2 && *stage.borrow() > Stage::Serving;
-            Ok::<_, Infallible>(if is_last { with_connection_close(response) } else { response })
+            Ok::<_, !>(if is_last { with_connection_close(response) } else { response })
         }
     });
     let watch = Watch::new(activity, limits.head, limits.idle);
@@ -408,7 +407,7 @@ async fn serve_connection<S>(
     mut stage: watch::Receiver<Stage>,
     remote: SocketAddr,
 ) where
-    S: HttpService<Incoming, ResBody = Body, Error = Infallible> + Send,
+    S: HttpService<Incoming, ResBody = Body, Error = !> + Send,
     S::Future: Send + 'static,
 {
     let speaks_http2 = matches!(connection, Connection::Http2 { .. });

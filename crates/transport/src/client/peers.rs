@@ -117,7 +117,7 @@ impl Peers {
         tokio::select! {
             biased;
             result = session.call(kind, payload, deadline) => result,
-            never = listen(reader) => match never {},
+            never = listen(reader) => never,
         }
     }
 
@@ -193,7 +193,7 @@ impl Peers {
 }
 
 /// Reads responses until the session ends, then fails its remaining calls. Never returns.
-async fn listen(mut reader: Reader) -> std::convert::Infallible {
+async fn listen(mut reader: Reader) -> ! {
     reader.run().await;
     drop(reader);
     std::future::pending().await

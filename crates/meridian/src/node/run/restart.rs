@@ -11,7 +11,6 @@ use meridian_control::identities::Identities;
 use meridian_control::shared::Shared;
 use meridian_runtime::os;
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 use std::io::{self, Seek, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -31,7 +30,7 @@ pub(super) struct Handover {
 }
 
 /// Returns only if the process could not be replaced.
-pub(super) fn exec(handover: &Handover) -> io::Result<Infallible> {
+pub(super) fn exec(handover: &Handover) -> io::Result<!> {
     let mut input = os::unnamed_file()?;
     input.write_all(&serde_json::to_vec(handover)?)?;
     input.rewind()?;
