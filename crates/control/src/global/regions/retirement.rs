@@ -201,6 +201,8 @@ mod tests {
         cluster.done(retire(2));
         assert_eq!(removed(&cluster), [true, false, false]);
         cluster.done(Command::RebuildRegion { region: "a".into(), expected_epoch: 3 });
+        // A rebuild does this before it invites any node into the new incarnation.
+        cluster.moved("a", RegionStatus::Recovering).unwrap();
         assert_eq!(removed(&cluster), [true, false, false]);
     }
 
