@@ -46,12 +46,17 @@ def call(endpoint, operation, body, timeout=10, service="DynamoDB"):
 
 
 def insist(endpoint, operation, body, timeout=30, send=call):
-    """Calls an operation and, like the AWS SDKs, retries after a server error or a missing response."""
+    """Calls an operation and, like the AWS SDKs, retries after a server error or a missing response.
+
+    A transaction that has timed out can hold its items until it is aborted, so its retry may conflict with
+    it. That conflict is retried too, as the guide to errors advises. A conflict of the first attempt is not.
+    """
     for attempt in range(10):
         try:
             return send(endpoint, operation, body, timeout)
         except Failed as failed:
             again = failed.status >= 500 or "TransactionInProgressException" in failed.body
+            again = again or (attempt > 0 and '"Code":"TransactionConflict"' in failed.body)
             if not again or attempt == 9:
                 raise
         except OSError:
