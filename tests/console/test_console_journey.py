@@ -144,6 +144,9 @@ def test_protect_a_table_resolve_an_outage_and_read_the_report(program, folder, 
         expect(page.locator("#headline")).to_contain_text(f"{HOME} has been down since")
         expect(page.locator("#headline")).to_contain_text("sessions is down")
         expect(page.locator("#health")).to_contain_text("Outage")
+        # A region that returns before the cluster has marked it Lost is recorded as a mere failover.
+        states = lambda: {it["name"]: it["state"] for it in cluster.admin("regions")["regions"]}
+        until("the region is Lost", lambda: states()[HOME] == "Lost")
         expect(page.locator(ACTIONS)).to_have_text(["Start node 1"])
         for action in "Start node 1", f"Fail back to {HOME}":
             click(page, "Overview")
