@@ -145,6 +145,15 @@ impl Kind {
             ObjectStoreScheme::MicrosoftAzure => Kind::Azure,
             _ => bail!("{url} is not an s3, gs, az, abfss or file URL"),
         };
+        // For a bucket whose name starts with "s3" and is part of the host, every release omits the first segment of the
+        // path, as object_store did before 0.14.3. Existing archives depend on that.
+        let omits_segment = parsed.scheme() == "https"
+            && parsed.host_str().is_some_and(|host| {
+                host.starts_with("s3")
+                    && !host.starts_with("s3.")
+                    && host.ends_with("amazonaws.com")
+            });
+        let path = if omits_segment { path.parts().skip(1).collect() } else { path };
         Ok((kind, parsed, path))
     }
 
@@ -281,6 +290,20 @@ mod tests {
 
     const KEYS: [(&str, &str); 3] =
         [("aws_region", "r"), ("aws_access_key_id", "id"), ("aws_secret_access_key", "s")];
+
+    #[test]
+    fn a_url_names_the_same_prefix_as_in_earlier_releases() {
+        for (url, prefix) in [
+            ("s3://s3-backups/a/b", "a/b"),
+            ("https://s3.us-east-1.amazonaws.com/s3-backups/a/b", "a/b"),
+            ("https://backups.s3.us-east-1.amazonaws.com/a/b", "a/b"),
+            ("https://s3-backups.s3.us-east-1.amazonaws.com/a/b", "b"),
+            ("https://s3-backups.s3.us-east-1.amazonaws.com/a", ""),
+            ("https://s3account.blob.core.windows.net/container/a/b", "a/b"),
+        ] {
+            assert_eq!(Kind::of(url).unwrap().2.as_ref(), prefix, "{url}");
+        }
+    }
 
     #[test]
     fn stores_of_every_kind_open_without_being_asked() {

@@ -79,7 +79,7 @@ fn is_transient(error: &StoreError) -> bool {
     }
 }
 
-/// Whether the text of an error contains one of some codes: a failed listing has its code nowhere else.
+/// Whether the text of an error contains one of some codes, which its type does not distinguish.
 fn mentions(error: &Error, codes: &[&str]) -> bool {
     let text = error.to_string();
     codes.iter().any(|code| text.contains(code))
