@@ -46,7 +46,7 @@ jobs:
           micromamba create --yes --prefix /opt/tools --channel conda-forge \
             etcd go-nocgo kubernetes-client=1.34 kubernetes-helm kubernetes-server=1.34
           ln -s /opt/tools/bin/{etcd,go,helm,kube*} /usr/local/bin
-          npm install --global azurite@3.35.0
+          npm install --global azurite@3.38.0
       - name: Build the earlier release
         if: env.RELEASED_REF != ''
         run: |
