@@ -206,7 +206,7 @@ impl Worker {
         let (header, marks) = self.hosted.replica.state();
         let Some(&trimmed_upto) = marks.cursors.get(&Consumer::Stream) else {
             // The supervisor ends this worker.
-            self.hosted.notify_tasks();
+            self.hosted.replica.notify_tasks();
             return Ok(NextStep::After(BACKOFF_MAX));
         };
         if !self.has_started {

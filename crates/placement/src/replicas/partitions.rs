@@ -422,7 +422,6 @@ async fn serve(
         barrier,
         queue,
         tasks: Arc::default(),
-        news: watch::Sender::new(0),
         indexed: watch::Sender::default(),
         transactions: watch::Sender::new(0),
         settings,

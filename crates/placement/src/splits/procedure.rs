@@ -282,7 +282,7 @@ impl Splitter {
                 .execute_internal(InternalRequest::Seal(Box::new(boundary.clone()), children))
                 .await?
             {
-                self.hosted.notify_tasks();
+                self.hosted.replica.notify_tasks();
                 let awaited = self.await_children(children, CHILDREN_TIMEOUT).await;
                 metrics::histogram!("meridian_partition_split_pause_seconds")
                     .record(began.elapsed());

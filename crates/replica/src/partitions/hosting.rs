@@ -59,8 +59,6 @@ pub struct HostedPartition {
     pub indexed: watch::Sender<BTreeMap<TableId, Position>>,
     /// Changes with each step of a transaction that this replica receives.
     pub transactions: watch::Sender<u64>,
-    /// Changes when the partition's background tasks may have new work.
-    pub news: watch::Sender<u64>,
     /// The settings that were last sent to the pipeline's queue.
     pub settings: SettingsSender,
     /// The number of requests that the replica has received.
@@ -172,11 +170,6 @@ impl HostedPartition {
         catalog: Arc<Catalog>,
     ) -> Result<(), Refused> {
         self.ask(|reply| Work::IndexBatch(batch, catalog, reply)).await
-    }
-
-    /// Triggers another tick of the partition's tasks.
-    pub fn notify_tasks(&self) {
-        self.news.send_modify(|news| *news = news.wrapping_add(1));
     }
 
     /// Reads the change log for a stream, if this replica leads.

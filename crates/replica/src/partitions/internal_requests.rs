@@ -27,14 +27,9 @@ impl HostedPartition {
         &self,
         order: InternalRequest,
     ) -> Result<bool, Refused> {
-        let starts_consumer = matches!(order, InternalRequest::StartConsumer(_));
         let ends_writes =
             matches!(order, InternalRequest::Freeze { .. } | InternalRequest::Seal(..));
         let done = self.ask(|reply| Work::Internal(order, reply)).await;
-        if starts_consumer {
-            // The task that trims the change log must follow the new cursor.
-            self.notify_tasks();
-        }
         if ends_writes {
             let end = self.replica.end();
             self.pacing.replicators.hurry(end);

@@ -4,6 +4,7 @@
 //!
 //! - Change log readers are notified of a position only after the batch that contains it has been
 //!   written.
+//! - The partition's tasks are notified of every new cursor, even if the task that requested it has been stopped.
 //! - [`SharedReplica::access`] stops allowing reads before another replica may change the items of the range.
 
 use crate::partitions::marked_views::MarkedViews;
@@ -28,6 +29,7 @@ pub struct SharedReplica {
     replica: Arc<Mutex<PartitionReplica>>,
     published: Arc<Mutex<Published>>,
     position: Arc<watch::Sender<Position>>,
+    news: watch::Sender<u64>,
     view: Option<ConsumerView>,
     marked_views: Arc<MarkedViews>,
 }
@@ -77,6 +79,7 @@ impl SharedReplica {
             replica: Arc::new(Mutex::new(replica)),
             published,
             position: Arc::new(position),
+            news: watch::Sender::new(0),
             view,
             marked_views: Arc::default(),
         }
@@ -171,13 +174,27 @@ impl SharedReplica {
         self.position.subscribe()
     }
 
+    /// Changes when the partition's background tasks may have new work.
+    pub fn news(&self) -> watch::Receiver<u64> {
+        self.news.subscribe()
+    }
+
+    /// Triggers another tick of the partition's tasks.
+    pub fn notify_tasks(&self) {
+        self.news.send_modify(|news| *news = news.wrapping_add(1));
+    }
+
     /// Publishes a state that has already been written to the engine. Returns true if it is the first that includes the
     /// partition's seal.
     fn publish(&self, published: Published) -> bool {
         let position = published.header.position;
-        let is_sealed = published.marks.seal.is_some();
+        let marks = Arc::clone(&published.marks);
         let before = std::mem::replace(&mut *self.published(), published);
-        let is_newly_sealed = is_sealed && before.marks.seal.is_none();
+        let is_newly_sealed = marks.seal.is_some() && before.marks.seal.is_none();
+        if marks.cursors.keys().any(|consumer| !before.marks.cursors.contains_key(consumer)) {
+            // One task trims the change log behind the new cursor, and another drops it if it is no longer wanted.
+            self.notify_tasks();
+        }
         self.position.send_if_modified(|current| {
             let has_changed = *current != position || is_newly_sealed;
             *current = position;

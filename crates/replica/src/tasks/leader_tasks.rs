@@ -90,7 +90,7 @@ pub(super) fn start_in_terms(
             let report = &report;
             let start = move || {
                 let task = first.take().unwrap_or_else(|| factory(&hosted));
-                run(hosted.news.subscribe(), term.clone(), report, task)
+                run(hosted.replica.news(), term.clone(), report, task)
             };
             supervise(report, start).await;
         });
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
     use crate::tasks::task_board::TaskBoard;
 
-    /// Notifies the partition's tasks and fails, as one does that cannot start its consumer.
+    /// Notifies the partition's tasks and fails.
     struct Failing(watch::Sender<u64>);
 
     #[async_trait]

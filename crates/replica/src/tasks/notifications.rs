@@ -42,7 +42,7 @@ pub async fn follow(node: Arc<NodeContext>) {
         for hosted in node.hosting.partitions() {
             let table = hosted.spec.table;
             if region_changes.concerns(table) || global_changes.concerns(table) {
-                hosted.notify_tasks();
+                hosted.replica.notify_tasks();
             }
         }
     }

@@ -261,7 +261,6 @@ impl ReplicaHost {
             queue,
             settings: SettingsSender::default(),
             tasks: Arc::default(),
-            news: tokio::sync::watch::Sender::new(0),
             indexed: tokio::sync::watch::Sender::default(),
             transactions: tokio::sync::watch::Sender::new(0),
             uses: AtomicU64::new(0),

@@ -13,7 +13,8 @@ use meridian_model::{
     AttributeValue, GlobalIndex, IndexProjection, Item, Key, KeyAttribute, KeyAttributes, KeyKind,
 };
 use meridian_node::Node;
-use meridian_partition::{Action, Marks, PageRequest, layout};
+use meridian_partition::{Action, Consumer, Marks, PageRequest, layout};
+use meridian_replica::partitions::pipeline::{InternalRequest, Work};
 use meridian_runtime as rt;
 use meridian_storage::{Control, EngineKind};
 use std::ops::Bound;
@@ -225,6 +226,36 @@ async fn positions_after_an_empty_backfill(level: FeatureLevel) -> Vec<usize> {
 async fn the_end_of_a_backfill_is_sent_to_every_index_partition_only_below_level_5() {
     assert_eq!(positions_after_an_empty_backfill(FeatureLevel(4)).await, [2, 2]);
     assert_eq!(positions_after_an_empty_backfill(FeatureLevel::LATEST).await, [0, 0]);
+}
+
+/// An updater that is stopped while it registers its cursor does not wait for the entry that stores the cursor.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cursor_that_is_stored_after_the_deletion_of_its_index_is_dropped() {
+    let cluster = Cluster::start_with(1, |options| options.options.partitions = 1).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    update(node, &added("by-v")).await;
+    is_active(node, "by-v").await;
+    let table = node.table("t").unwrap();
+    let index = table.indexes[0].id;
+    let consumer = Consumer::Index(index.0);
+    update(node, &removed("by-v")).await;
+    let hosted = awake(node, table.partitions[0]).await;
+    eventually("the index is deleted", async || {
+        node.context.control.region_state().is_table_gone(index)
+            && hosted.cursor(consumer).is_none()
+    })
+    .await;
+
+    // An unrelated change of the table's state could also drop a cursor, but not every one.
+    for _ in 0..10 {
+        let (reply, stored) = tokio::sync::oneshot::channel();
+        let work = Work::Internal(InternalRequest::StartConsumer(consumer), reply);
+        assert!(hosted.queue.send(work).await.is_ok());
+        assert!(stored.await.unwrap().unwrap());
+        eventually("the cursor is dropped", async || hosted.cursor(consumer).is_none()).await;
+    }
+    cluster.stop().await;
 }
 
 /// Puts an item of which two fill a page of a backfill.

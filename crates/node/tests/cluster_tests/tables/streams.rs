@@ -223,7 +223,7 @@ async fn a_stream_is_trimmed_early_only_while_a_disk_is_short_and_that_is_report
     };
     let tick = || {
         let hosted = region.nodes.values().flat_map(|node| node.context.hosting.partitions());
-        hosted.for_each(|one| one.notify_tasks());
+        hosted.for_each(|one| one.replica.notify_tasks());
     };
     let written = retained().await;
     region.pass(23 * HOUR_MS).await;
