@@ -125,18 +125,37 @@ fn update_gauges(node: &NodeContext, state: &RegionState) {
     }
 }
 
-/// Whether a node of another region reports that this node was removed. If the whole region was removed, none of its
-/// own nodes can report that.
+/// Whether a node of another region has reported that this node was removed. If the whole region was removed, none of
+/// its own nodes can report that.
+///
+/// A report is stored, and stands until this node has a newer global state. A global group that replaces another can
+/// discard a removal, and its revisions are higher.
 async fn is_removal_reported_remotely(node: &NodeContext) -> bool {
+    let is_current = |revision: &u64| *revision >= node.control.global_state().revision();
+    let mut removal = node.identity_file.removal_revision().filter(is_current);
+    if removal.is_none() {
+        match ask_other_region(node).await {
+            Some(RegionsResponse::RemovedAt { revision }) => {
+                removal = Some(revision).filter(is_current);
+            }
+            // An older release does not tell how current its state is, so its report is not stored.
+            Some(RegionsResponse::Removed(true)) => return true,
+            Some(_) | None => {}
+        }
+    }
+    node.identity_file.set_removal_revision(removal);
+    removal.is_some()
+}
+
+/// Asks a connected node of another region whether this node was removed.
+async fn ask_other_region(node: &NodeContext) -> Option<RegionsResponse> {
     let global = node.control.global_state();
-    let mut others = global.nodes().iter().filter(|(id, known)| {
+    let (other, _) = global.nodes().iter().find(|(id, known)| {
         known.region != node.options.region && node.peers.link(**id).connected
-    });
-    let Some((other, _)) = others.next() else { return false };
+    })?;
     let region = node.control.region_state().region().map(RegionId::to_u32);
-    let request = RegionsRequest::WasRemoved { node: node.id().0, region };
-    let response = node.call_regions(*other, &request).await;
-    matches!(response, Ok(RegionsResponse::Removed(true)))
+    let request = RegionsRequest::WasRemoved { node: node.id().0, region, wants_revision: true };
+    node.call_regions(*other, &request).await.ok()
 }
 
 async fn check_health(node: &NodeContext) {

@@ -167,10 +167,15 @@ impl Replication {
                 let names = tables.into_iter().map(|id| self.node.table_name(TableId(id)));
                 Ok(RegionsResponse::TableNames(names.collect()))
             }
-            RegionsRequest::WasRemoved { node, region } => {
+            RegionsRequest::WasRemoved { node, region, wants_revision } => {
                 let global = self.node.control.global_state();
                 let region = region.map(RegionId::from_u32);
-                Ok(RegionsResponse::Removed(global.was_node_removed(NodeId(node), region)))
+                let is_removed = global.was_node_removed(NodeId(node), region);
+                Ok(if is_removed && wants_revision {
+                    RegionsResponse::RemovedAt { revision: global.revision() }
+                } else {
+                    RegionsResponse::Removed(is_removed)
+                })
             }
             RegionsRequest::SealedMarks { partition } => {
                 let marks = self

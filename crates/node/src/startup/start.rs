@@ -179,6 +179,12 @@ impl Node {
         let gate: Arc<Regions> = Arc::clone(&regions);
         let disk_space = Arc::new(DiskSpace::default());
         let replica_health = Arc::new(ReplicaHealth::default());
+        if identity_file.removal_revision().is_some() {
+            replica_health.note_removed(true);
+            tracing::warn!(
+                "this node was removed from its cluster, and serves no requests; stop it"
+            );
+        }
         let items = Items::new(
             &options,
             Arc::clone(&hosting),

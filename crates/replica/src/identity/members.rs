@@ -28,6 +28,9 @@ pub(super) struct MemberList {
     format: u32,
     cluster: u64,
     members: Members,
+    /// See [`IdentityFile::removal_revision`]. Releases before 0.6.0 ignore this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    removal_revision: Option<u64>,
     /// True while the file lacks the last change.
     #[serde(skip)]
     is_unsaved: bool,
@@ -81,13 +84,33 @@ impl IdentityFile {
         updated.unwrap_or_default()
     }
 
+    /// The revision of the global state by which another region has reported that this node was removed.
+    pub fn removal_revision(&self) -> Option<u64> {
+        self.with_list(|list| list.removal_revision)?
+    }
+
+    pub fn set_removal_revision(&self, revision: Option<u64>) {
+        self.with_list(|list| {
+            if list.removal_revision != revision {
+                list.removal_revision = revision;
+                self.save(list);
+            }
+        });
+    }
+
     /// Opens the member list, which begins as the nodes of the bootstrap record. `None` without a cluster.
     fn with_list<T>(&self, access: impl FnOnce(&mut MemberList) -> T) -> Option<T> {
         let cluster = self.cluster()?;
         let mut list = self.members.lock().expect("the lock is not poisoned");
         if list.as_ref().is_none_or(|list| list.cluster != cluster) {
             let members = self.bootstrap_record()?.nodes;
-            *list = Some(MemberList { format: FORMAT, cluster, members, is_unsaved: false });
+            *list = Some(MemberList {
+                format: FORMAT,
+                cluster,
+                members,
+                removal_revision: None,
+                is_unsaved: false,
+            });
         }
         let list = list.as_mut()?;
         if list.is_unsaved {

@@ -50,6 +50,9 @@ pub enum RegionsRequest {
         /// The `RegionId` of the node's region, for a receiver that does not know the node. Releases before 0.6.0 ignore this.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         region: Option<u32>,
+        /// Whether the sender understands [`RegionsResponse::RemovedAt`]. Releases before 0.6.0 ignore this.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        wants_revision: bool,
     },
     /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
     SealedMarks { partition: u64 },
@@ -158,6 +161,10 @@ pub enum RegionsResponse {
     Currency(CurrencyReport),
     /// To `WasRemoved`.
     Removed(bool),
+    /// To `WasRemoved`: the node is removed in the global state with this revision.
+    RemovedAt {
+        revision: u64,
+    },
     /// The node does not lead the group, or does not hold the partition.
     NotHere,
 }

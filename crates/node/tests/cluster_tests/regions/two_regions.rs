@@ -19,6 +19,7 @@ use meridian_membership::upgrade::store_feature_level;
 use meridian_node::Node;
 use meridian_placement::planner::passes::global_voters;
 use meridian_replica::identity::{BootstrapNode, GlobalGroup};
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
 use meridian_replica::options::DataDir;
 use meridian_runtime as rt;
 use meridian_storage::EngineKind;
@@ -26,10 +27,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 const FIRST: [u64; 2] = [1, 2];
 const SECOND: [u64; 2] = [3, 4];
 const ADDED: u64 = 5;
+/// More than the interval at which a node checks whether it was removed.
+const MEMBERSHIP_CHECK_MAX: Duration = Duration::from_secs(3);
 
 /// Two nodes in each region, with their data on disk.
 struct Two {
@@ -248,7 +252,7 @@ async fn with_forgotten_node() -> Two {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_forgotten_node_stops_serving_when_its_region_is_removed() {
+async fn a_forgotten_node_stops_serving_permanently_when_its_region_is_removed() {
     let mut two = with_forgotten_node().await;
     eventually("the region is removed", async || {
         let remove = AdminCall::RegionRemove { region: "region-1".to_owned(), force: true };
@@ -259,8 +263,48 @@ async fn a_forgotten_node_stops_serving_when_its_region_is_removed() {
     for id in FIRST.into_iter().chain([ADDED]) {
         two.start_node(id).await;
     }
-    eventually("the node knows", async || two.node(ADDED).context.replica_health.is_removed())
-        .await;
+    let is_removed = |two: &Two| two.node(ADDED).context.replica_health.is_removed();
+    eventually("the node knows", async || is_removed(&two)).await;
+
+    // No node is left that could report the removal again.
+    two.stop_nodes(SECOND.into_iter().chain([ADDED])).await;
+    two.start_node(ADDED).await;
+    assert!(is_removed(&two), "the node has forgotten its removal in a restart");
+    rt::sleep(MEMBERSHIP_CHECK_MAX).await;
+    assert!(is_removed(&two), "the node serves while it reaches no other region");
+    two.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_that_the_new_group_has_discarded_does_not_stop_the_survivor() {
+    let mut two = Two::start().await;
+    two.stop_nodes(SECOND).await;
+    eventually("the second region is removed", async || {
+        let _ = two.node(1).call(fail("region-2")).await;
+        let remove = AdminCall::RegionRemove { region: "region-2".to_owned(), force: true };
+        let _ = two.node(1).call(remove).await;
+        two.node(1).context.control.global_state().nodes_of("region-2").next().is_none()
+    })
+    .await;
+    two.stop_nodes(FIRST).await;
+    for id in SECOND {
+        two.start_node(id).await;
+    }
+    let survivor = Arc::clone(two.node(3));
+    eventually("the command is done", async || survivor.call(fail("region-1")).await.is_ok()).await;
+
+    for id in FIRST {
+        two.start_node(id).await;
+    }
+    let question = RegionsRequest::WasRemoved { node: 3, region: None, wants_revision: false };
+    eventually("the old group reports the removal, or is replaced", async || {
+        let response = survivor.context.call_regions(NodeId(1), &question).await;
+        matches!(response, Ok(RegionsResponse::Removed(true)))
+            || !two.node(1).context.identity_file.global_group().is_first()
+    })
+    .await;
+    rt::sleep(MEMBERSHIP_CHECK_MAX).await;
+    assert_eq!(survivor.membership.exclusion_reason(), None);
     two.stop().await;
 }
 

@@ -169,6 +169,7 @@ fn control_responses_match_their_samples() {
         RegionsResponse::Sleepers { .. },
         RegionsResponse::Currency(_),
         RegionsResponse::Removed(_),
+        RegionsResponse::RemovedAt { .. },
         RegionsResponse::Progress(_),
         RegionsResponse::Fill(_),
         RegionsResponse::Marks(_),
