@@ -190,7 +190,7 @@ pub enum Feature {
     EarlierIncarnations,
     /// The history of outages in the global state, its command, and the reports of routers.
     OutageRecords,
-    /// Keeping the measurement of a drill beside that of a later outage, and the lower bounds of RTOs in runs.
+    /// Keeping the measurement of a drill or a failover beside that of a later outage, and the lower bounds of RTOs in runs.
     DrillEvidence,
     /// The archive's receipt log, the time up to which a restored table or an export has the writes of all regions, and
     /// backups that wait for a write region.

@@ -21,9 +21,7 @@ use crate::types::{
 use meridian_client::readable::milliseconds;
 use meridian_control::drills::lease::is_drill_id;
 use meridian_control::global::failover;
-
-/// How long after a region's return a monitor may see its clients recover.
-const RECOVERY_DELAY_MS_MAX: u64 = 5_000;
+use meridian_control::outages::RECOVERY_DELAY_MS_MAX;
 
 /// The writes that only the lost region has.
 #[derive(Default)]

@@ -4,13 +4,15 @@
 //!
 //! - It has at most [`RUNS_MAX`] runs, [`ROWS_MAX`] results of tables, and measurements of [`MEASURED_MAX`] tables for each region.
 //! - The newest measurement of a table outlasts the row and the run that it came from.
-//! - From feature level 5, only a later drill replaces the measurement of a drill.
+//! - From feature level 5, only a later drill replaces the measurement of a drill. That of an outage in which the region
+//!   was marked Lost is replaced only by a drill or by another such outage.
 //!
-//! Tested below.
+//! Tested below, and by `global/outages/tests.rs`.
 
 use super::lease::is_drill_id;
 use crate::collections::shared::Shared;
 use crate::feature_level::{Feature, FeatureLevel};
+use crate::outages;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -111,8 +113,8 @@ impl History {
     }
 
     /// Adds a run, or replaces the one with its id.
-    pub(crate) fn record(&mut self, run: &Run, level: FeatureLevel) {
-        self.measure(run, level);
+    pub(crate) fn record(&mut self, run: &Run, level: FeatureLevel, outages: &outages::History) {
+        self.measure(run, level, outages);
         self.runs.retain(|known| known.id != run.id);
         let index = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
         self.runs.insert(index, Shared::new(run.clone()));
@@ -141,7 +143,7 @@ impl History {
         }
     }
 
-    fn measure(&mut self, run: &Run, level: FeatureLevel) {
+    fn measure(&mut self, run: &Run, level: FeatureLevel, outages: &outages::History) {
         let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
         // An RTO that exceeds its limit, but has no `is_met`, is only an upper bound that results from a long probe
         // interval.
@@ -166,13 +168,18 @@ impl History {
         all.insert(index, measured);
         let mut seen: BTreeSet<String> = BTreeSet::new();
         let mut drilled = BTreeSet::new();
+        let mut failed_over = BTreeSet::new();
         for known in all.iter_mut().rev() {
             let is_drill = level.allows(Feature::DrillEvidence) && is_drill_id(&known.run);
+            // Outages are recorded only from feature level 5.
+            let is_failover = is_drill || outages.was_marked_lost(region, known.at_ms);
             known.tables.retain(|table, _| {
                 let is_newest = seen.len() < MEASURED_MAX && seen.insert(table.clone());
                 let is_newest_drill =
                     is_drill && seen.contains(table) && drilled.insert(table.clone());
-                is_newest || is_newest_drill
+                let is_newest_failover =
+                    is_failover && seen.contains(table) && failed_over.insert(table.clone());
+                is_newest || is_newest_drill || is_newest_failover
             });
             known.rto_ms_min.retain(|table, _| known.tables.contains_key(table));
         }
@@ -202,7 +209,7 @@ mod tests {
     }
 
     fn record(history: &mut History, run: &Run) {
-        history.record(run, FeatureLevel::LATEST);
+        history.record(run, FeatureLevel::LATEST, &outages::History::default());
     }
 
     /// The measured RTOs, in the order of the tables' names.
@@ -265,10 +272,10 @@ mod tests {
         for (level, expected) in [(4, vec![3_u64]), (5, vec![1, 3])] {
             let mut history = History::default();
             for next in [drill(1), run(2, 0..1), run(3, 0..1)] {
-                history.record(&next, FeatureLevel(level));
+                history.record(&next, FeatureLevel(level), &outages::History::default());
             }
             assert_eq!(kept(&history), expected);
-            history.record(&drill(4), FeatureLevel(level));
+            history.record(&drill(4), FeatureLevel(level), &outages::History::default());
             assert_eq!(kept(&history), [4]);
         }
     }

@@ -12,6 +12,7 @@ use crate::collections::shared::Shared;
 use crate::drills::history::{self, History, Run};
 use crate::drills::lease::{Claims, Lease, Terms, Undo};
 use crate::feature_level::{Feature, FeatureLevel};
+use crate::outages;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +99,7 @@ impl Drills {
         command: &DrillCommand,
         revision_now: u64,
         level: FeatureLevel,
+        outages: &outages::History,
     ) -> Result<(), Refusal> {
         match command {
             DrillCommand::Acquire(terms) if self.lease_held_by(&terms.id).is_some() => {}
@@ -133,7 +135,7 @@ impl Drills {
                 lease.undo = Some(Undo::default());
                 let run = undone_run(lease, cause, *at_ms);
                 if self.history.run(id).is_none() {
-                    self.history.record(&run, level);
+                    self.history.record(&run, level, outages);
                 }
             }
             DrillCommand::Amend { id, revision, claims, remarks, is_deleting } => {
@@ -161,7 +163,7 @@ impl Drills {
                 }
                 self.end();
             }
-            DrillCommand::Record(run) => self.history.record(run, level),
+            DrillCommand::Record(run) => self.history.record(run, level, outages),
         }
         Ok(())
     }
@@ -194,7 +196,8 @@ impl GlobalState {
             return Err(Refusal::NotFinalized);
         }
         let revision = self.revision();
-        self.drills.apply(command, revision, self.feature_level).map(|()| Done::Changed)
+        self.drills.apply(command, revision, self.feature_level, &self.outages)?;
+        Ok(Done::Changed)
     }
 }
 

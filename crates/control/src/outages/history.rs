@@ -16,6 +16,8 @@ pub const OUTAGES_MAX: usize = 1_000;
 pub const DRILL_OUTAGES_MAX: usize = 200;
 /// The most entries about single tables in all outages together.
 pub const ROWS_MAX: usize = 20_000;
+/// How long after a region's return a monitor may see its clients recover.
+pub const RECOVERY_DELAY_MS_MAX: u64 = 5_000;
 /// The number of tables that an old outage keeps for as long as newer ones have more.
 const TABLES_KEPT: usize = 10;
 
@@ -30,6 +32,17 @@ pub struct History {
 }
 
 impl History {
+    /// Whether a monitor's run that ended at `at_ms` has measured a real outage in which the region was marked Lost.
+    pub(crate) fn was_marked_lost(&self, region: &str, at_ms: u64) -> bool {
+        let mut outages =
+            self.outages.iter().filter(|it| it.region == region && it.drill_id().is_none());
+        let outage = outages.rfind(|it| {
+            let until_ms = it.ended_ms().unwrap_or(u64::MAX).saturating_add(RECOVERY_DELAY_MS_MAX);
+            (it.began_ms..=until_ms).contains(&at_ms)
+        });
+        outage.is_some_and(|it| it.lost_ms.is_some())
+    }
+
     pub(crate) fn enforce_limits(&mut self) {
         self.drop_oldest(DRILL_OUTAGES_MAX, |outage| outage.drill_id().is_some());
         let dropped_until_ms = self.drop_oldest(OUTAGES_MAX, |outage| outage.drill_id().is_none());

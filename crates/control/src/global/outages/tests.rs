@@ -1,6 +1,7 @@
 //! Tests of the recording of outages.
 
 use super::*;
+use crate::drills::history::{Row, Run};
 use crate::drills::lease::{Claims, RegionClaim, Terms};
 use crate::feature_level::FeatureLevel;
 use crate::global::operations::{Executor, Failback, OperationCommand, Work};
@@ -84,6 +85,31 @@ fn start_drill(cluster: &mut Cluster, began_ms: u64) {
     for step in [DrillCommand::Acquire(terms), DrillCommand::Renew { id, version: 1, claims }] {
         cluster.done(Command::Drill(Box::new(step)));
     }
+}
+
+/// Records a run that has measured the loss of `a`, and returns the ids of the runs whose measurements are kept.
+fn measure(cluster: &mut Cluster, id: &str, ended_ms: u64) -> Vec<String> {
+    let row = Row { table: "global".to_owned(), outcome: "recovered".to_owned(), ..Row::default() };
+    let region = Some("a".to_owned());
+    let run = Run { id: id.to_owned(), region, ended_ms, tables: vec![row], ..Run::default() };
+    cluster.done(Command::Drill(Box::new(DrillCommand::Record(run))));
+    cluster.state.drills().history.measured["a"].iter().map(|it| it.run.clone()).collect()
+}
+
+#[test]
+fn what_a_monitor_measured_in_a_lost_region_outlasts_later_stalls() {
+    let mut cluster = recording();
+    set_status(&mut cluster, RegionStatus::Lost, 10_000);
+    fail_back(&mut cluster, 20_000);
+    assert_eq!(measure(&mut cluster, "loss", 21_000), ["loss"]);
+    assert_eq!(measure(&mut cluster, "stall-1", 100_000), ["loss", "stall-1"]);
+    assert_eq!(measure(&mut cluster, "stall-2", 200_000), ["loss", "stall-2"]);
+
+    set_status(&mut cluster, RegionStatus::Lost, 300_000);
+    assert_eq!(measure(&mut cluster, "second-loss", 301_000), ["second-loss"]);
+    fail_back(&mut cluster, 310_000);
+    let drill = format!("drill-{:016x}", 1);
+    assert_eq!(measure(&mut cluster, &drill, 400_000), [drill.as_str()]);
 }
 
 #[test]
