@@ -145,15 +145,7 @@ impl Kind {
             ObjectStoreScheme::MicrosoftAzure => Kind::Azure,
             _ => bail!("{url} is not an s3, gs, az, abfss or file URL"),
         };
-        // For a bucket whose name starts with "s3" and is part of the host, every release omits the first segment of the
-        // path, as object_store did before 0.14.3. Existing archives depend on that.
-        let omits_segment = parsed.scheme() == "https"
-            && parsed.host_str().is_some_and(|host| {
-                host.starts_with("s3")
-                    && !host.starts_with("s3.")
-                    && host.ends_with("amazonaws.com")
-            });
-        let path = if omits_segment { path.parts().skip(1).collect() } else { path };
+        let path = if omits_first_segment(&parsed) { path.parts().skip(1).collect() } else { path };
         Ok((kind, parsed, path))
     }
 
@@ -172,6 +164,15 @@ impl Kind {
         let key = GoogleConfigKey::from_str(option);
         self == Kind::Gcs && matches!(key, Ok(ServiceAccount | ApplicationCredentials))
     }
+}
+
+/// For a bucket whose name starts with "s3" and is part of the host, every release omits the first segment of the path,
+/// as object_store did before 0.14.3. Existing archives depend on that.
+fn omits_first_segment(url: &Url) -> bool {
+    let is_affected = |host: &str| {
+        host.starts_with("s3") && !host.starts_with("s3.") && host.ends_with("amazonaws.com")
+    };
+    url.scheme() == "https" && url.host_str().is_some_and(is_affected) && url.path() != "/"
 }
 
 /// For an option `NAME_file`, returns `NAME`: the option whose value is read from that file.
@@ -207,6 +208,13 @@ fn open_url(store: &UrlStore, environment: Environment) -> anyhow::Result<Arc<dy
     // This fails only if a provider is already installed, which is harmless.
     let _ = meridian_client::tls::provider().install_default();
     let (kind, url, path) = Kind::of(&store.url)?;
+    if omits_first_segment(&url) {
+        tracing::warn!(
+            %url,
+            "the first folder of this URL is ignored, so stores that differ only in it share their objects; \
+             to name the same objects unambiguously, use the URL s3://BUCKET/{path} and set the option aws_region"
+        );
+    }
     let options = options(kind, store)?;
     let variables = |prefix| variables(prefix).filter(move |_| environment == Environment::Use);
     let client = ClientOptions::new().with_timeout_disabled();
