@@ -295,8 +295,21 @@ impl Replication {
         heard
     }
 
+    /// Whether this node's global state is older than the catalog's copy of a table's record, as on a node that has just
+    /// joined. It may then lack some or all of the table's regions.
+    fn has_outdated_record(&self, table: TableId) -> bool {
+        let state = self.node.control.region_state();
+        let copy = state.table_by_id(table).and_then(|local| local.global.as_ref());
+        let Some(copy) = copy.filter(|copy| copy.strong.is_none()) else { return false };
+        let global = self.node.control.global_state();
+        global.table_by_id(table).is_none_or(|record| record.version < copy.version)
+    }
+
     /// The timestamp up to which a partition has the writes of all [writers](crate::regions::Regions::writers), if it is known.
     pub fn received_upto(&self, spec: &PartitionSpec, marks: &Marks) -> Option<Hlc> {
+        if self.has_outdated_record(spec.table) {
+            return None;
+        }
         if self.regions.members(spec.table).is_empty() && marks.is_global() {
             // The global state is not loaded yet, or the consumers are still to be dropped.
             return None;
@@ -330,7 +343,10 @@ impl Replication {
         };
         let members = self.regions.members(spec.table);
         let heard = self.unstored_announcements(spec);
-        if members.is_empty() || self.expects_old_changes(spec.table) {
+        if members.is_empty()
+            || self.has_outdated_record(spec.table)
+            || self.expects_old_changes(spec.table)
+        {
             return None;
         }
         let received = ReceivedTimestamps::new(marks.received.values().chain(&heard));

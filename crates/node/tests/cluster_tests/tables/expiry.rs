@@ -8,7 +8,9 @@ use futures_util::FutureExt;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{Cause, GroupId, Position};
-use meridian_control::region::{Setting, TableSettings};
+use meridian_control::feature_level::FeatureLevel;
+use meridian_control::region::{Command, Setting, TableSettings};
+use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_node::Node;
 use meridian_partition::{Action, ReadLimits, read_changes};
@@ -139,6 +141,29 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
         eventually("the item expires", async || cluster.get(1, "k").await.is_none()).await;
         cluster.stop().await;
     }
+}
+
+/// A node of a rebuilt region can lead a partition before it has received the global state.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_waits_while_only_the_catalog_knows_the_other_regions() {
+    // At this level, the catalog accepts a copy that names no revision of the global state.
+    let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
+    cluster.make_table().await;
+    let node = cluster.node(1);
+    enable(node).await;
+    node.context.tasks.set_suspended("global tables", true);
+    let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
+    let copy = GlobalSnapshot { version: 1, replicas: replicas.into(), ..Default::default() };
+    let command = Command::SetGlobal { table: node.table("t").unwrap().id, global: Some(copy) };
+    answered(async || node.context.control.region(&command).await).await.unwrap();
+    eventually("the table is global", async || node.table("t").unwrap().global.is_some()).await;
+
+    put_until(node, "k", node.now_ms() / 1000).await;
+    rt::sleep(Duration::from_secs(5)).await;
+    assert!(cluster.get(1, "k").await.is_some(), "the item expired as in a regional table");
+    node.context.tasks.set_suspended("global tables", false);
+    eventually("the item expires", async || cluster.get(1, "k").await.is_none()).await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
