@@ -110,7 +110,7 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
             },
         };
         for host in world.hosts_of(region) {
-            if used_ids.contains(&host.id.0) {
+            if used_ids.contains(&host.id.0) || is_addition_cancelled(&world, &host) {
                 world.retire(&host);
                 new.retain(|id| *id != host.id);
                 new.push(world.add_host(site, seeds.clone()).id);
@@ -145,6 +145,12 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
     if !world.plan.feature_level.allows(Feature::Succession) {
         waive_missing_policies(operator, region).await;
     }
+}
+
+/// Whether a cancellation has removed a node that was joining. Its id cannot be used again.
+fn is_addition_cancelled(world: &World, host: &Host) -> bool {
+    world.was_cancellation_requested(&format!("add-node/{}", host.id))
+        && world.global().is_some_and(|global| global.was_node_removed(host.id, None))
 }
 
 /// A region that was lost before the upgrade was finalized has not copied its settings. If it is rebuilt afterwards, its
