@@ -205,6 +205,8 @@ pub enum Feature {
     /// Strong tables with items, time to live or local indexes, the time to live in a partition's marks, and the
     /// commands that convert or revert several tables together.
     OrdinaryStrongTables,
+    /// The request by which every partition confirms that a Kinesis destination has its earlier changes.
+    KinesisDrains,
 }
 
 impl Feature {
@@ -284,6 +286,7 @@ impl Feature {
             Feature::SwapPredecessors => FeatureLevel(5),
             Feature::Protection => FeatureLevel(5),
             Feature::OrdinaryStrongTables => FeatureLevel(5),
+            Feature::KinesisDrains => FeatureLevel(5),
         }
     }
 
@@ -365,6 +368,7 @@ impl Feature {
             Feature::OrdinaryStrongTables => {
                 "a strong table with existing items, time to live or local indexes"
             }
+            Feature::KinesisDrains => "confirming that a Kinesis destination is drained",
             Feature::Completeness => "recording how complete a restore point is",
         }
     }

@@ -10,10 +10,11 @@
 
 use super::batch::{DeliveryFailure, Entry, write_records};
 use super::destination::{CallError, Delivery, Destination};
-use super::progress;
 use super::subscription::KINESIS;
+use super::{kinesis_drain, progress};
 use async_trait::async_trait;
 use futures_util::future::join_all;
+use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
@@ -92,10 +93,15 @@ async fn next_status(
 ) -> Option<KinesisStatus> {
     let is_overdue = since.elapsed() > TRANSITION_TIMEOUT;
     if kinesis.status == KinesisStatus::Disabling {
-        let elapsed = since.elapsed();
-        let rows = progress::region_progress(&delivery.node).await;
+        let node = &delivery.node;
+        let age_max = since.elapsed().saturating_sub(INTERVAL);
+        let rows = progress::region_progress(node).await;
         let row = rows.iter().find(|it| it.table == table.name && it.trigger == KINESIS)?;
-        let is_drained = Duration::from_millis(row.lag_ms) + INTERVAL < elapsed;
+        // The proof wakes the table, so it is requested only once the status shows no earlier change.
+        let mut is_drained = Duration::from_millis(row.lag_ms) < age_max;
+        if is_drained && node.feature_level().allows(Feature::KinesisDrains) {
+            is_drained = kinesis_drain::is_drained(node, table.id, kinesis.id, age_max).await;
+        }
         if !is_drained {
             let arn = &kinesis.stream_arn;
             let is_stream_gone = (is_overdue && delivery.kinesis(arn).is_err())

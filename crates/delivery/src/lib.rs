@@ -15,6 +15,7 @@ pub mod destination;
 mod filter;
 pub mod kinesis;
 mod kinesis_binary;
+pub mod kinesis_drain;
 mod lambda;
 pub mod progress;
 pub mod reporter;

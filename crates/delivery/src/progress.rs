@@ -11,7 +11,7 @@ use super::subscription::{KINESIS, Subscription, TASK};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::types::{TriggerProgress, TriggerState};
-use meridian_base::{NodeId, PartitionId, boxed};
+use meridian_base::{NodeId, PartitionId, Position, boxed};
 use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{Discards, RegionState, SplitCommand};
@@ -73,24 +73,29 @@ fn open_partition_progress(node: &NodeContext, hosted: &HostedPartition) -> Vec<
     let global = node.control.global_state();
     let state = node.control.region_state();
     let (header, marks) = hosted.replica.state();
-    let now_ms = node.options.clock.now_ms();
-    let row = |subscription: &Subscription| {
-        let row = stored_progress(subscription, &hosted.spec, &marks);
-        let (backlog, oldest_ms) =
-            subscription.undelivered_changes(hosted, &marks, header.position)?;
-        let task =
-            hosted.tasks.all().into_iter().find(|it| it.name == TASK && it.about == row.name);
-        let error = task.and_then(|task| match task.state {
-            TaskState::Failing { error, attempts, .. } if attempts >= FAILURES_MIN => Some(error),
-            _ => None,
-        });
-        let lag_ms = oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms));
-        Some(DeliveryProgress { backlog, lag_ms, error, ..row })
-    };
     Subscription::of_partition(&global, &state, &hosted.spec, &marks)
         .iter()
-        .filter_map(row)
+        .filter_map(|it| subscription_progress(node, hosted, it, &marks, header.position))
         .collect()
+}
+
+/// The progress of a subscription in an open replica whose change log ends at `end`.
+pub(super) fn subscription_progress(
+    node: &NodeContext,
+    hosted: &HostedPartition,
+    subscription: &Subscription,
+    marks: &Marks,
+    end: Position,
+) -> Option<DeliveryProgress> {
+    let row = stored_progress(subscription, &hosted.spec, marks);
+    let (backlog, oldest_ms) = subscription.undelivered_changes(hosted, marks, end)?;
+    let task = hosted.tasks.all().into_iter().find(|it| it.name == TASK && it.about == row.name);
+    let error = task.and_then(|task| match task.state {
+        TaskState::Failing { error, attempts, .. } if attempts >= FAILURES_MIN => Some(error),
+        _ => None,
+    });
+    let lag_ms = oldest_ms.map_or(0, |ms| node.options.clock.now_ms().saturating_sub(ms));
+    Some(DeliveryProgress { backlog, lag_ms, error, ..row })
 }
 
 async fn fetch_progress(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgress> {

@@ -4,9 +4,10 @@ use crate::admin::health::region_health;
 use crate::node::Node;
 use async_trait::async_trait;
 use bytes::Bytes;
-use meridian_base::{GroupId, NodeId, PartitionId};
+use meridian_base::{GroupId, NodeId, PartitionId, TableId};
 use meridian_control::region::Stage;
 use meridian_control::table::TableStatus;
+use meridian_delivery::kinesis_drain;
 use meridian_membership::control_groups::global_group::GlobalGroupReport;
 use meridian_membership::recovery::lost_log::control_floors;
 use meridian_membership::recovery::lost_log::handle_rejoin;
@@ -164,6 +165,11 @@ impl PeerHandler {
             ControlRequest::DeliveryMarks => Ok(ControlResponse::DeliveryMarks(
                 meridian_delivery::reporter::local_delivery_marks(&self.node.replication).await,
             )),
+            ControlRequest::KinesisProgress { table, destination } => {
+                let node = &self.node.context;
+                let rows = kinesis_drain::current_progress(node, TableId(table), destination);
+                Ok(ControlResponse::Deliveries(rows.await))
+            }
             ControlRequest::Split { partition } => self
                 .node
                 .splits

@@ -56,6 +56,12 @@ pub enum ControlRequest {
     Deliveries,
     /// Requests the marks of the partitions that the receiver leads or publishes. Requires `Feature::Succession`.
     DeliveryMarks,
+    /// Requests the progress of a table's Kinesis destination, which has this id, from the replicas that are proven to
+    /// be current. Requires `Feature::KinesisDrains`.
+    KinesisProgress {
+        table: u64,
+        destination: u64,
+    },
     /// Asks the leader of a group to change its members or its leader.
     Step(GroupStep),
     Regions(RegionsRequest),

@@ -33,6 +33,7 @@ fn control_requests_match_their_samples() {
         ControlRequest::ObserveShared,
         ControlRequest::Deliveries,
         ControlRequest::DeliveryMarks,
+        ControlRequest::KinesisProgress { .. },
         ControlRequest::Step(_),
         ControlRequest::Regions(_),
         ControlRequest::Comparison(ComparisonRequest::Open { .. }),
