@@ -242,7 +242,10 @@ impl Archive {
     /// reuses its partition numbers.
     pub fn archive_of(&self, region: &str) -> Option<ArchiveOwner> {
         let global = self.node.control.global_state();
-        let incarnation = global.regions().get(region).map_or(0, |known| known.id.incarnation);
+        // A node that is still receiving the global state may find an earlier incarnation of its own region there.
+        let own = self.node.region_id().filter(|_| region == self.node.options.region);
+        let id = own.or_else(|| Some(global.regions().get(region)?.id));
+        let incarnation = id.map_or(0, |id| id.incarnation);
         let cluster = global.cluster()?.id.clone();
         let named = ArchiveOwner { cluster, region: region.to_owned(), vault: None };
         Some(named.in_incarnation(incarnation))

@@ -3,8 +3,8 @@
 use crate::cluster_tests::harness::faulty_store::FaultyStore;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{
-    answered, awake, change, definition, delete, eventually, make_table, put, set_recovery,
-    strong_get, within,
+    Cluster, answered, awake, change, definition, delete, eventually, make_table, put,
+    set_recovery, strong_get, within,
 };
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use futures_util::TryStreamExt;
@@ -15,6 +15,7 @@ use meridian_backup::archiving::compaction::merge;
 use meridian_backup::archiving::maintenance::expire;
 use meridian_backup::objects::{BaseBackups, Objects, ReadFirst};
 use meridian_base::{PartitionId, Position};
+use meridian_control::global::{Command, RegionStatus};
 use meridian_control::region::{DeferredSettings, RestoreSource};
 use meridian_control::table::TableStatus;
 use meridian_node::Node;
@@ -436,4 +437,33 @@ async fn a_restore_goes_on_where_its_leader_stopped() {
     assert_eq!(content(region.node(other), "r", &now).await, now);
     region.start_node(stopped).await;
     region.stop().await;
+}
+
+/// The two states disagree in an old node of a rebuilt region, and in a new one whose global state is behind.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_uses_the_archive_of_its_own_incarnation_whatever_its_global_state_says() {
+    let cluster = Cluster::start(2).await;
+    let node = cluster.node(2);
+    eventually("the node knows its region", async || node.context.region_id().is_some()).await;
+    let own = node.archive.own_archive().unwrap();
+    eventually("the global state has the next incarnation", async || {
+        let record = node.context.control.global_state().regions()["region-2"].clone();
+        if record.id.incarnation > 0 {
+            return true;
+        }
+        let region = "region-2".to_owned();
+        let expected_epoch = record.epoch;
+        let command = if record.status == RegionStatus::Lost {
+            Command::RebuildRegion { region, expected_epoch }
+        } else {
+            let at_ms = node.now_ms();
+            Command::SetRegionState { region, to: RegionStatus::Lost, expected_epoch, at_ms }
+        };
+        let _ = cluster.node(1).context.control.global(&command).await;
+        false
+    })
+    .await;
+    assert_eq!(node.archive.own_archive(), Some(own.clone()));
+    assert_ne!(cluster.node(1).archive.archive_of("region-2"), Some(own));
+    cluster.stop().await;
 }
