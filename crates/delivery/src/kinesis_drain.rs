@@ -44,7 +44,10 @@ pub(super) async fn is_drained(
     let drained = BTreeSet::from_iter(drained.map(|row| PartitionId(row.partition)));
     // A split may have finished meanwhile, and its children must report too.
     let state = node.control.region_state();
-    state.table_by_id(table).is_some_and(|it| source_partitions(it).all(|id| drained.contains(&id)))
+    let Some(table) = state.table_by_id(table) else { return false };
+    // The backlog of a swapped table ends with a proof of its own, and disabling would discard it.
+    let mut owed = state.backlogs().values().filter_map(|it| it.kinesis.as_ref());
+    source_partitions(table).all(|id| drained.contains(&id)) && owed.all(|it| it.id != destination)
 }
 
 /// The partitions whose changes this region may still have to deliver.
@@ -92,7 +95,10 @@ pub async fn current_progress(
     }
     let mut replicas = Vec::new();
     for id in source_partitions(table) {
-        replicas.extend(node.hosting.wake(id).await);
+        let Some(hosted) = node.hosting.wake(id).await else { continue };
+        // All partitions must report in one round, so the first must stay awake until the last has a leader.
+        hosted.record_request();
+        replicas.push(hosted);
     }
     let rows = replicas.iter().map(|hosted| replica_progress(node, hosted, table, subscription));
     join_all(rows).await.into_iter().flatten().collect()
