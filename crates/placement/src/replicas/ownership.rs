@@ -4,12 +4,14 @@
 //!
 //! - A replica is not opened while an ancestor here may still write the items of its range.
 //! - An empty replica of a retired parent never owns items: its children are durable on a majority without it.
+//! - Only a current catalog lets an empty replica delete the items in its range.
 //!
 //! Tested by `cluster_tests/splits` and by the cluster simulation.
 
+use crate::replicas::assigned::spec_of;
 use crate::replicas::local::LocalReplicas;
 use meridian_base::PartitionId;
-use meridian_control::region::{PartitionRecord, RegionState, Stage};
+use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
 use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::partition_machine::Access;
@@ -45,6 +47,17 @@ pub fn may_open(replicas: &LocalReplicas, state: &RegionState, record: &Partitio
         is_here && !has_disowned(node, ancestor.id)
     };
     !busy.iter().any(is_removed_owner) && !state.ancestors(record).any(may_own)
+}
+
+/// Whether opening a replica could delete the items of its descendants. A node that stops while it removes a retired
+/// parent keeps the parent's log, and may restart with a catalog from before the split.
+pub fn needs_current_catalog(
+    node: &NodeContext,
+    record: &PartitionRecord,
+    table: &TableRecord,
+) -> bool {
+    let Ok(spec) = spec_of(node, record, table) else { return true };
+    ownership::would_delete_items(node.engine.as_ref(), &spec).unwrap_or(true)
 }
 
 /// An open replica counts as an owner until it has stopped serving reads.

@@ -146,6 +146,10 @@ async fn reconcile_once(
             complete = false;
             continue;
         }
+        if !is_current && ownership::needs_current_catalog(node, record, table) {
+            complete = false;
+            continue;
+        }
         let Some(guard) = ReplicaGuard::begin(replicas, *id) else {
             complete = false;
             continue;

@@ -1,6 +1,7 @@
 //! Partition splits on whole nodes.
 
 mod consumers;
+mod removed_parent;
 mod replicas;
 mod scatter;
 mod whole_table;
