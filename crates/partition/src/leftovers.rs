@@ -2,7 +2,7 @@
 //!
 //! Tested by `cluster_tests/recovery/leftovers.rs` of `meridian-node`.
 
-use crate::PartitionError;
+use crate::{PartitionError, PartitionSpec};
 use crate::{layout, load_marker, ownership};
 use meridian_base::limits::LOCAL_INDEXES_MAX;
 use meridian_base::{PartitionId, TableId};
@@ -93,6 +93,16 @@ pub fn remove_outside(
         }
     }
     Ok(())
+}
+
+/// Whether a replica is empty although its range has items, which opening it would delete.
+pub fn would_delete_items(
+    engine: &dyn Engine,
+    spec: &PartitionSpec,
+) -> Result<bool, PartitionError> {
+    Ok(!ownership::has_state(engine, spec.partition)?
+        && !ownership::is_disowned(engine, spec.partition)?
+        && holds_any(engine, &layout::table_ranges(spec))?)
 }
 
 pub(crate) fn holds_any(engine: &dyn Engine, ranges: &[Range]) -> Result<bool, PartitionError> {

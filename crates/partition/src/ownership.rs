@@ -4,7 +4,7 @@
 //! Tested by `split/tests.rs`.
 
 use crate::header::{Header, Marks};
-use crate::{PartitionError, PartitionSpec, layout, leftovers};
+use crate::{PartitionError, PartitionSpec, layout};
 use meridian_base::{Incarnation, PartitionId};
 use meridian_storage::{Batch, Engine};
 
@@ -22,16 +22,6 @@ pub fn has_state(engine: &dyn Engine, partition: PartitionId) -> Result<bool, Pa
 /// Whether the items of the replica's range are part of its state.
 pub fn holds_items(engine: &dyn Engine, partition: PartitionId) -> Result<bool, PartitionError> {
     Ok(has_state(engine, partition)? && !is_disowned(engine, partition)?)
-}
-
-/// Whether the replica is empty although its range has items, which opening it would delete.
-pub fn would_delete_items(
-    engine: &dyn Engine,
-    spec: &PartitionSpec,
-) -> Result<bool, PartitionError> {
-    Ok(!has_state(engine, spec.partition)?
-        && !is_disowned(engine, spec.partition)?
-        && leftovers::holds_any(engine, &layout::table_ranges(spec))?)
 }
 
 /// Marks an empty replica of a retired parent as disowned, because it may replay writes that its children have

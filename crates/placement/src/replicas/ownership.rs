@@ -12,7 +12,7 @@ use crate::replicas::assigned::spec_of;
 use crate::replicas::local::LocalReplicas;
 use meridian_base::PartitionId;
 use meridian_control::region::{PartitionRecord, RegionState, Stage, TableRecord};
-use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, ownership};
+use meridian_partition::{PartitionError, PartitionReplica, PartitionSpec, leftovers, ownership};
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::partition_machine::Access;
 use meridian_runtime as rt;
@@ -57,7 +57,7 @@ pub fn needs_current_catalog(
     table: &TableRecord,
 ) -> bool {
     let Ok(spec) = spec_of(node, record, table) else { return true };
-    ownership::would_delete_items(node.engine.as_ref(), &spec).unwrap_or(true)
+    leftovers::would_delete_items(node.engine.as_ref(), &spec).unwrap_or(true)
 }
 
 /// An open replica counts as an owner until it has stopped serving reads.
