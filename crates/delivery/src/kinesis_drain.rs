@@ -9,20 +9,16 @@
 //!
 //! Tested by `cluster_tests/delivery/kinesis.rs` of `meridian-node`, and by the simulation's property `kinesis`.
 
-use super::progress::subscription_progress;
+use super::progress::{request_progress, subscription_progress};
 use super::subscription::Subscription;
-use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::{NodeId, PartitionId, TableId, boxed};
 use meridian_control::region::TableRecord;
 use meridian_partition::{Consumer, Subscriber};
 use meridian_replica::context::NodeContext;
-use meridian_replica::messages::control::{
-    ControlRequest, ControlResponse, DeliveryProgress, decode, encode,
-};
+use meridian_replica::messages::control::{ControlRequest, DeliveryProgress};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_runtime as rt;
-use meridian_transport::Kind;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -66,11 +62,7 @@ async fn fetch(
         return current_progress(node, table, destination).await;
     }
     let request = ControlRequest::KinesisProgress { table: table.0, destination };
-    let request = Bytes::from(encode(&request));
-    match node.peers.call(other, Kind::Control, request, CALL_TIMEOUT).await.map(|it| decode(&it)) {
-        Ok(Ok(ControlResponse::Deliveries(rows))) => rows,
-        _ => Vec::new(),
-    }
+    request_progress(node, other, &request, CALL_TIMEOUT).await
 }
 
 /// The progress of a destination according to those replicas of this node that have all committed changes. It wakes

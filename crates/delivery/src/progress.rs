@@ -102,8 +102,18 @@ async fn fetch_progress(node: &NodeContext, other: NodeId) -> Vec<DeliveryProgre
     if other == node.id() {
         return node_progress(node);
     }
-    let request = Bytes::from(encode(&ControlRequest::Deliveries));
-    match node.peers.call(other, Kind::Control, request, CALL_TIMEOUT).await.map(|it| decode(&it)) {
+    request_progress(node, other, &ControlRequest::Deliveries, CALL_TIMEOUT).await
+}
+
+/// The rows with which another node responds to `request`. A call that fails returns no rows.
+pub(super) async fn request_progress(
+    node: &NodeContext,
+    other: NodeId,
+    request: &ControlRequest,
+    timeout: Duration,
+) -> Vec<DeliveryProgress> {
+    let request = Bytes::from(encode(request));
+    match node.peers.call(other, Kind::Control, request, timeout).await.map(|it| decode(&it)) {
         Ok(Ok(ControlResponse::Deliveries(rows))) => rows,
         _ => Vec::new(),
     }
