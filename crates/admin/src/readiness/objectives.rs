@@ -21,7 +21,7 @@ use crate::types::{
 use meridian_client::readable::milliseconds;
 use meridian_control::drills::lease::is_drill_id;
 use meridian_control::global::failover;
-use meridian_control::outages::RECOVERY_DELAY_MS_MAX;
+use meridian_control::outages::monitor_run_window_ms;
 
 /// The writes that only the lost region has.
 #[derive(Default)]
@@ -182,10 +182,11 @@ pub(super) fn add_records(evidence: &mut Evidence, outages: OutageRecords) {
 }
 
 fn is_measured_in(measured: &Measurement, record: &OutageRecord) -> bool {
-    let until_ms = record.returned_ms.unwrap_or(u64::MAX).saturating_add(RECOVERY_DELAY_MS_MAX);
     let is_same_event = match &record.drill {
         Some(id) => *id == measured.run,
-        None => (record.began_ms..=until_ms).contains(&measured.at_ms),
+        None => {
+            monitor_run_window_ms(record.began_ms, record.returned_ms).contains(&measured.at_ms)
+        }
     };
     is_same_event && record.region == measured.region
 }

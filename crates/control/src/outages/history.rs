@@ -10,6 +10,7 @@
 use super::Outage;
 use crate::collections::shared::Shared;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
 
 /// Enough for two outages a day for 13 months.
 pub const OUTAGES_MAX: usize = 1_000;
@@ -17,9 +18,15 @@ pub const DRILL_OUTAGES_MAX: usize = 200;
 /// The most entries about single tables in all outages together.
 pub const ROWS_MAX: usize = 20_000;
 /// How long after a region's return a monitor may see its clients recover.
-pub const RECOVERY_DELAY_MS_MAX: u64 = 5_000;
+const RECOVERY_DELAY_MS_MAX: u64 = 5_000;
 /// The number of tables that an old outage keeps for as long as newer ones have more.
 const TABLES_KEPT: usize = 10;
+
+/// A monitor's run that ends within these times belongs to the real outage that began and ended as given.
+pub fn monitor_run_window_ms(began_ms: u64, ended_ms: Option<u64>) -> RangeInclusive<u64> {
+    let until_ms = ended_ms.unwrap_or(u64::MAX).saturating_add(RECOVERY_DELAY_MS_MAX);
+    began_ms..=until_ms
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct History {
@@ -36,10 +43,8 @@ impl History {
     pub(crate) fn was_marked_lost(&self, region: &str, at_ms: u64) -> bool {
         let mut outages =
             self.outages.iter().filter(|it| it.region == region && it.drill_id().is_none());
-        let outage = outages.rfind(|it| {
-            let until_ms = it.ended_ms().unwrap_or(u64::MAX).saturating_add(RECOVERY_DELAY_MS_MAX);
-            (it.began_ms..=until_ms).contains(&at_ms)
-        });
+        let outage =
+            outages.rfind(|it| monitor_run_window_ms(it.began_ms, it.ended_ms()).contains(&at_ms));
         outage.is_some_and(|it| it.lost_ms.is_some())
     }
 

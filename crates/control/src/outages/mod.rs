@@ -4,6 +4,6 @@ mod history;
 mod observation;
 mod outage;
 
-pub use history::{DRILL_OUTAGES_MAX, History, OUTAGES_MAX, RECOVERY_DELAY_MS_MAX, ROWS_MAX};
+pub use history::{DRILL_OUTAGES_MAX, History, OUTAGES_MAX, ROWS_MAX, monitor_run_window_ms};
 pub use observation::{Downtime, Impact, Observation};
 pub use outage::{Copies, DrillMark, Outage, Return, Stranded, StrandedWrites};
