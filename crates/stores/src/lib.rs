@@ -314,6 +314,28 @@ mod tests {
     }
 
     #[test]
+    fn a_url_whose_first_folder_is_ignored_is_warned_about() {
+        let log_of = |url: &str| {
+            let log = tempfile::NamedTempFile::new().unwrap();
+            let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
+            let config = StoreConfig::Url(store(url, &KEYS));
+            tracing::subscriber::with_default(subscriber, || open(&config)).unwrap();
+            std::fs::read_to_string(&log).unwrap()
+        };
+        let log = log_of("https://s3-backups.s3.us-east-1.amazonaws.com/a/b");
+        assert!(log.contains("WARN") && log.contains("use the URL s3://BUCKET/b "), "{log}");
+        for url in [
+            "s3://s3-backups/a/b",
+            "https://s3.us-east-1.amazonaws.com/s3-backups/a/b",
+            "https://backups.s3.us-east-1.amazonaws.com/a/b",
+            "https://s3-backups.s3.us-east-1.amazonaws.com",
+        ] {
+            let log = log_of(url);
+            assert!(!log.contains("the first folder"), "{url}: {log}");
+        }
+    }
+
+    #[test]
     fn stores_of_every_kind_open_without_being_asked() {
         for store in [
             store("s3://bucket", &KEYS),
