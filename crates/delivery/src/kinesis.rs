@@ -18,7 +18,6 @@ use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
-use meridian_replica::control::freshness::Freshness;
 use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use meridian_runtime as rt;
@@ -95,10 +94,6 @@ async fn next_status(
     let is_overdue = since.elapsed() > TRANSITION_TIMEOUT;
     if kinesis.status == KinesisStatus::Disabling {
         let node = &delivery.node;
-        // A node that is still receiving the global state does not know the feature level.
-        if node.control.global_freshness.get() == Freshness::Unknown {
-            return None;
-        }
         let age_max = since.elapsed().saturating_sub(INTERVAL);
         let rows = progress::region_progress(node).await;
         let row = rows.iter().find(|it| it.table == table.name && it.trigger == KINESIS)?;

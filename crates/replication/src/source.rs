@@ -372,6 +372,11 @@ impl Drop for Source {
 
 #[async_trait]
 impl LeaderTask for Source {
+    /// The fences of the write region come from the catalog, and must not wait.
+    fn needs_global_state(&self) -> bool {
+        false
+    }
+
     fn name(&self) -> &'static str {
         "replication"
     }

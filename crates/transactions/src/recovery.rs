@@ -256,6 +256,11 @@ impl Recovery {
 
 #[async_trait]
 impl LeaderTask for Recovery {
+    /// An unresolved transaction blocks its items, and its outcome does not depend on the global state.
+    fn needs_global_state(&self) -> bool {
+        false
+    }
+
     fn name(&self) -> &'static str {
         "transactions"
     }

@@ -7,7 +7,6 @@ use crate::recovery::duplicate::ProcessGuard;
 use crate::recovery::lost_log::Rejoin;
 use crate::recovery::start_counter::StartCounter;
 use meridian_replica::context::NodeContext;
-use meridian_replica::control::freshness::Freshness;
 use meridian_replica::identity::BootstrapNode;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -58,9 +57,8 @@ impl Membership {
 
     /// The reason why the node has no control state yet, if there is one.
     pub fn not_joined_reason(&self) -> Option<String> {
-        if self.node.control.region_freshness.get().min(self.node.control.global_freshness.get())
-            > Freshness::Unknown
-        {
+        let control = &self.node.control;
+        if control.region_freshness.is_known() && control.global_freshness.is_known() {
             return None;
         }
         let id = self.node.id();

@@ -106,6 +106,11 @@ impl Indexing {
 
 #[async_trait]
 impl LeaderTask for Indexing {
+    /// Indexes are regional.
+    fn needs_global_state(&self) -> bool {
+        false
+    }
+
     fn name(&self) -> &'static str {
         "indexes"
     }

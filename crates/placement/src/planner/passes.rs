@@ -68,6 +68,11 @@ impl Planner {
 
 #[async_trait]
 impl RegionTask for Planner {
+    /// The planner adds the members of the region group, without which no node finishes joining.
+    fn needs_global_state(&self) -> bool {
+        false
+    }
+
     fn follows(&self) -> TickTrigger {
         TickTrigger::Region
     }
@@ -79,6 +84,8 @@ impl RegionTask for Planner {
             self.last = FullSurvey { at: Some(rt::now()), nodes: state.nodes().clone(), is_moving };
         } else {
             plan_region(&self.node, &state, None).await;
+            // Each partition of a changing table can cause a tick, so without a pause the surveys would be quadratic.
+            rt::sleep(survey_cost(unsettled_partitions(&state).count())).await;
         }
         let state = self.node.control.region_state();
         Ok(Some(if is_pending(&state) {

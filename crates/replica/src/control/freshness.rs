@@ -25,6 +25,11 @@ impl FreshnessCell {
         }
     }
 
+    /// Whether the replica has a state that the node may act on.
+    pub fn is_known(&self) -> bool {
+        self.get() > Freshness::Unknown
+    }
+
     pub fn raise(&self, to: Freshness) {
         self.0.fetch_max(to as u8, Ordering::AcqRel);
     }

@@ -4,12 +4,14 @@
 //!
 //! - A task is notified of a term only once this replica has applied everything that was
 //!   acknowledged before that term.
+//! - A task does no work while the node is still receiving the global state, unless it declares that it can.
 //! - Tasks end with their replica, or with the node.
 //! - A task that panics is replaced by a new instance ([`crate::tasks::supervisor`]).
 //!
 //! Tested below, and with whole nodes by `meridian-node`.
 
 use crate::context::NodeContext;
+use crate::control::freshness::FreshnessCell;
 use crate::partitions::hosting::HostedPartition;
 use crate::tasks::backoff::Backoff;
 use crate::tasks::supervisor::supervise;
@@ -35,6 +37,12 @@ pub trait LeaderTask: Send {
 
     /// Whether a change of the region's or the cluster's state may create work for the task.
     fn follows_state(&self) -> bool {
+        true
+    }
+
+    /// Whether the task waits until the node has the global state. A node that has just joined can lead a partition
+    /// while it replays the global log, whose early states lack regions, nodes and triggers.
+    fn needs_global_state(&self) -> bool {
         true
     }
 
@@ -71,11 +79,12 @@ pub fn factory<P: Send + Sync + 'static, T: LeaderTask + 'static>(
 pub fn start(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>, factories: Vec<Factory>) {
     let (term_sender, term) = watch::channel(None);
     rt::spawn(follow(Arc::clone(node), Arc::clone(hosted), term_sender));
-    start_in_terms(hosted, factories, &term);
+    start_in_terms(node, hosted, factories, &term);
 }
 
 /// Starts tasks that work whenever `term` is set, and end when its channel is closed.
 pub(super) fn start_in_terms(
+    node: &NodeContext,
     hosted: &Arc<HostedPartition>,
     factories: Vec<Factory>,
     term: &watch::Receiver<Option<u64>>,
@@ -85,12 +94,13 @@ pub(super) fn start_in_terms(
         let report = hosted.tasks.begin(task.name(), "");
         let hosted = Arc::clone(hosted);
         let term = term.clone();
+        let global = Arc::clone(&node.control.global_freshness);
         let mut first = Some(task);
         rt::spawn(async move {
-            let report = &report;
+            let (report, global) = (&report, &global);
             let start = move || {
                 let task = first.take().unwrap_or_else(|| factory(&hosted));
-                run(hosted.replica.news(), term.clone(), report, task)
+                run(hosted.replica.news(), term.clone(), global, report, task)
             };
             supervise(report, start).await;
         });
@@ -131,6 +141,7 @@ async fn follow(
 async fn run(
     mut news: watch::Receiver<u64>,
     mut term: watch::Receiver<Option<u64>>,
+    global: &FreshnessCell,
     report: &TaskReporter,
     mut task: Box<dyn LeaderTask>,
 ) {
@@ -142,6 +153,13 @@ async fn run(
     loop {
         news.mark_unchanged();
         let leading = *term.borrow_and_update();
+        if leading.is_some() && task.needs_global_state() && !global.is_known() {
+            report.record_pending_work();
+            if let Ok(Err(_)) = rt::timeout(backoff.take(), term.changed()).await {
+                return;
+            }
+            continue;
+        }
         let outcome = task.tick(leading).await;
         // A task's own actions may wake it, which must not shorten its backoff.
         let has_succeeded = outcome.is_ok();
@@ -187,6 +205,7 @@ async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::freshness::Freshness;
     use crate::tasks::task_board::TaskBoard;
 
     /// Notifies the partition's tasks and fails.
@@ -210,8 +229,26 @@ mod tests {
         let (notify, news) = watch::channel(0);
         let (_leading, term) = watch::channel(Some(1));
         let report = Arc::new(TaskBoard::default()).begin("failing", "");
-        let running = run(news.clone(), term, &report, Box::new(Failing(notify)));
+        let global = FreshnessCell::default();
+        global.raise(Freshness::Stored);
+        let running = run(news.clone(), term, &global, &report, Box::new(Failing(notify)));
         assert!(rt::timeout(Duration::from_secs(1), running).await.is_err());
         assert!(*news.borrow() > 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_task_waits_for_the_global_state() {
+        let (notify, ticks) = watch::channel(0);
+        let (_leading, term) = watch::channel(Some(1));
+        let report = Arc::new(TaskBoard::default()).begin("failing", "");
+        let global = FreshnessCell::default();
+        let running = run(ticks.clone(), term, &global, &report, Box::new(Failing(notify)));
+        let mut running = std::pin::pin!(running);
+        assert!(rt::timeout(Duration::from_secs(5), &mut running).await.is_err());
+        assert_eq!(*ticks.borrow(), 0);
+
+        global.raise(Freshness::Stored);
+        assert!(rt::timeout(Duration::from_secs(5), &mut running).await.is_err());
+        assert!(*ticks.borrow() > 0);
     }
 }

@@ -4,12 +4,14 @@
 //!
 //! - An instance of a task belongs to one term. It is created once this node has applied everything that was
 //!   committed before that term, and is dropped, at any `await`, when the term ends.
+//! - A task does no work while the node is still receiving the global state, unless it declares that it can.
 //! - A tick that fails or times out is reported to `admin tasks`, and is retried with backoff.
 //!
 //! Tested below, and with whole nodes by `meridian-node`.
 
 use crate::context::NodeContext;
 use crate::control::control_client::confirms_leadership;
+use crate::control::freshness::FreshnessCell;
 use crate::tasks::backoff::Backoff;
 use crate::tasks::leader_tasks::NextTick;
 use crate::tasks::task_board::TaskReporter;
@@ -27,7 +29,7 @@ use tokio::sync::watch;
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const TICK_TIMEOUT: Duration = Duration::from_secs(600);
-/// The interval of checks while the region group is not open, a term is unconfirmed, or a task is suspended.
+/// The interval of checks while the region group is not open, a term is unconfirmed, or a task must wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The changes of state that cause a tick before it is due.
@@ -43,6 +45,11 @@ pub enum TickTrigger {
 pub trait RegionTask: Send {
     fn follows(&self) -> TickTrigger {
         TickTrigger::Nothing
+    }
+
+    /// As [`LeaderTask::needs_global_state`](crate::tasks::leader_tasks::LeaderTask::needs_global_state).
+    fn needs_global_state(&self) -> bool {
+        true
     }
 
     /// The time after which a tick is cancelled; `None` for a task whose ticks take time in proportion to the data.
@@ -69,7 +76,9 @@ impl NodeContext {
     fn spawn_runner(&self, name: &'static str, new: Factory) {
         let region = self.control.watch_region();
         let global = self.control.watch_global();
-        let runner = Runner { new, term: self.confirmed_term.subscribe(), region, global };
+        let global_freshness = Arc::clone(&self.control.global_freshness);
+        let term = self.confirmed_term.subscribe();
+        let runner = Runner { new, term, region, global, global_freshness };
         self.spawn_restartable(name, &Arc::new(runner), |runner, report| async move {
             runner.run(&report).await;
         });
@@ -109,6 +118,7 @@ struct Runner {
     term: watch::Receiver<Option<u64>>,
     region: watch::Receiver<Arc<RegionState>>,
     global: watch::Receiver<Arc<GlobalState>>,
+    global_freshness: Arc<FreshnessCell>,
 }
 
 impl Runner {
@@ -138,7 +148,8 @@ impl Runner {
         let mut task = (self.new)();
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            if report.is_suspended() {
+            let awaits_global = task.needs_global_state() && !self.global_freshness.is_known();
+            if report.is_suspended() || awaits_global {
                 rt::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -181,6 +192,7 @@ impl Runner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::freshness::Freshness;
     use crate::tasks::task::Task;
     use crate::tasks::task_board::{TaskBoard, TaskState};
     use std::sync::Mutex;
@@ -221,11 +233,13 @@ mod tests {
         let global = watch::Sender::default();
         let report = board.begin("recorder", "");
         let own = Arc::clone(&events);
+        let global_freshness = Arc::new(FreshnessCell::default());
         let runner = Runner {
             new: Box::new(move || Box::new(Recorder(Arc::clone(&own)))),
             term: term.subscribe(),
             region: region.subscribe(),
             global: global.subscribe(),
+            global_freshness: Arc::clone(&global_freshness),
         };
         let _runner = Task::start(async move { runner.run(&report).await });
         let after = async |ms| {
@@ -235,6 +249,8 @@ mod tests {
         assert_eq!(after(1_000).await, (String::new(), TaskState::Idle));
 
         term.send_replace(Some(1));
+        assert_eq!(after(1_000).await.0, "", "it ran without the global state");
+        global_freshness.raise(Freshness::Stored);
         assert_eq!(after(1_000).await, ("tick 1".into(), TaskState::Running));
         global.send_modify(|_| ());
         assert_eq!(after(1_000).await.0, "");

@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 
 pub fn start(node: &Arc<NodeContext>, hosted: &Arc<HostedPartition>, factories: Vec<Factory>) {
     let (term_sender, term) = watch::channel(None);
-    start_in_terms(hosted, factories, &term);
+    start_in_terms(node, hosted, factories, &term);
     let node = Arc::clone(node);
     let hosted = Arc::clone(hosted);
     rt::spawn(async move {
