@@ -30,6 +30,8 @@ pub enum ReplicaError {
     CloseGroup(String),
     #[error("{0}")]
     DeleteLog(String),
+    #[error("{0}")]
+    SyncLog(String),
 }
 
 /// The reason why a leader refuses to change the members of its group.

@@ -13,6 +13,7 @@
 use crate::errors::ReplicaError;
 use crate::replicas::assigned::{is_assigned_here, spec_of};
 use crate::replicas::local::LocalReplicas;
+use crate::replicas::ownership::persist_catalog;
 use meridian_base::{GroupId, PartitionId, TableId};
 use meridian_control::region::{Catalog, RegionState, Stage};
 use meridian_model::KeyRange;
@@ -51,6 +52,7 @@ pub async fn remove(
     }
     let state = node.confirmed_region_state().await;
     let state = state.ok_or(ReplicaError::UnconfirmedState)?;
+    persist_catalog(node).await?;
     let catalog = Catalog::of(&state);
     orphans.retain(|id| {
         catalog.partition(*id).is_none_or(|record| !is_assigned_here(replicas, &catalog, record))

@@ -8,6 +8,7 @@
 //!
 //! Tested by `cluster_tests/splits` and by the cluster simulation.
 
+use crate::errors::ReplicaError;
 use crate::replicas::assigned::spec_of;
 use crate::replicas::local::LocalReplicas;
 use meridian_base::PartitionId;
@@ -58,6 +59,15 @@ pub fn needs_current_catalog(
 ) -> bool {
     let Ok(spec) = spec_of(node, record, table) else { return true };
     leftovers::would_delete_items(node.engine.as_ref(), &spec).unwrap_or(true)
+}
+
+/// Makes the region group's commit index durable. Call it before a replica's data is deleted, so that a power failure
+/// cannot restore a catalog that still needs that data.
+pub async fn persist_catalog(node: &NodeContext) -> Result<(), ReplicaError> {
+    node.log
+        .write_durably(Vec::new())
+        .await
+        .map_err(|error| ReplicaError::SyncLog(error.to_string()))
 }
 
 /// An open replica counts as an owner until it has stopped serving reads.

@@ -536,6 +536,9 @@ pub async fn close(replicas: &LocalReplicas, partition: PartitionId, has_moved: 
         return false;
     }
     let Some(spec) = spec else { return true };
+    if ownership::persist_catalog(node).await.is_err() {
+        return false;
+    }
     let engine = Arc::clone(&node.engine);
     rt::planted!(ParentDeletesItems, {
         let mut batch = meridian_storage::Batch::new();
