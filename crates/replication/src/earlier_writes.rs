@@ -4,6 +4,7 @@
 //! # Invariants
 //!
 //! - A write region counts as complete only while it is current, or can confirm that it still is the write region.
+//! - A global state that is older than the catalog proves nothing, because it may lack the table's writers.
 //!
 //! Tested by `cluster_tests/backup/currency.rs` of `meridian-node`.
 
@@ -44,13 +45,12 @@ impl Replication {
         if self.confirmed_write_epochs(&[table]).await.iter().any(Option::is_some) {
             return None;
         }
-        let writers = self.awaited_writers(table.id);
-        if writers.is_empty() {
+        if self.awaited_writers(table.id).is_some_and(|writers| writers.is_empty()) {
             return None;
         }
         loop {
             let status = self.status_of_live_nodes(table.id..=table.id).await;
-            let received_ms = self.received_ms(table, &writers, &status, now_ms)?;
+            let received_ms = self.received_from_all_ms(table, &status, now_ms)?;
             if received_ms > now_ms || rt::now() >= deadline {
                 let level = self.node.feature_level();
                 return level.allows(Feature::BackupCurrency).then_some(received_ms);
@@ -69,7 +69,7 @@ impl Replication {
         for (table, write_epoch) in tables.iter().zip(epochs) {
             let upto_ms = match write_epoch {
                 Some(_) => None,
-                None => self.received_ms(table, &self.awaited_writers(table.id), &status, now_ms),
+                None => self.received_from_all_ms(table, &status, now_ms),
             };
             all.push(ReceivedWrites { upto_ms, write_epoch });
         }
@@ -90,7 +90,8 @@ impl Replication {
             return Some(table.created_ms.min(until_ms));
         };
         let writer = record.id.number;
-        let may_write = self.regions.writers(table.id).contains(&writer);
+        let may_write =
+            self.has_outdated_record(table.id) || self.regions.writers(table.id).contains(&writer);
         let has_replica =
             global.table_by_id(table.id).is_some_and(|it| it.replicas.contains_key(region));
         if !may_write && has_replica && record.status == RegionStatus::Evacuated {
@@ -121,7 +122,8 @@ impl Replication {
             let own = self.regions.own_name();
             Vec::from_iter(tables.iter().map(|table| {
                 let write_region = &global.table_by_id(table.id)?.write_region;
-                write_region.is(own).then_some(write_region.epoch)
+                (write_region.is(own) && !self.has_outdated_record(table.id))
+                    .then_some(write_region.epoch)
             }))
         };
         let has_gap = self.node.items.currency.assessment().open_gaps().next().is_some();
@@ -134,12 +136,28 @@ impl Replication {
         epochs()
     }
 
-    /// The regions whose writes a complete copy of the table needs.
-    fn awaited_writers(&self, table: TableId) -> Vec<u16> {
+    /// The regions whose writes a complete copy of the table needs; `None` if they are unknown.
+    fn awaited_writers(&self, table: TableId) -> Option<Vec<u16>> {
+        if self.has_outdated_record(table) {
+            return None;
+        }
         let global = self.node.control.global_state();
-        match self.remote_write_region(table).and_then(|name| global.regions().get(&name)) {
+        Some(match self.remote_write_region(table).and_then(|name| global.regions().get(&name)) {
             Some(write_region) => vec![write_region.id.number],
             None => self.regions.writers(table),
+        })
+    }
+
+    /// The time up to which the writes of all awaited writers have arrived; `None` if there are none.
+    fn received_from_all_ms(
+        &self,
+        table: &TableRecord,
+        status: &RegionReplicationStatus,
+        asked_ms: u64,
+    ) -> Option<u64> {
+        match self.awaited_writers(table.id) {
+            Some(writers) => self.received_ms(table, &writers, status, asked_ms),
+            None => Some(table.created_ms.min(asked_ms)),
         }
     }
 

@@ -297,7 +297,7 @@ impl Replication {
 
     /// Whether this node's global state is older than the catalog's copy of a table's record, as on a node that has just
     /// joined. It may then lack some or all of the table's regions.
-    fn has_outdated_record(&self, table: TableId) -> bool {
+    pub(crate) fn has_outdated_record(&self, table: TableId) -> bool {
         let state = self.node.control.region_state();
         let copy = state.table_by_id(table).and_then(|local| local.global.as_ref());
         let Some(copy) = copy.filter(|copy| copy.strong.is_none()) else { return false };

@@ -8,6 +8,7 @@ use crate::cluster_tests::harness::testing::{
     Cluster, answered, change, definition, eventually, pause_replication, region_fault,
     set_recovery, strong_get,
 };
+use crate::cluster_tests::tables::expiry::start_with_outdated_record;
 use meridian_admin::backend::{AdminBackend, AdminCall, RestoreKind};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
@@ -53,6 +54,16 @@ async fn a_backup_waits_for_earlier_writes_or_states_that_it_may_lack_them() {
     node.faults.set_network_faults(&[pause_replication(2)]);
     cluster.node(1).faults.set_network_faults(&[pause_replication(2)]);
     assert!(!back_up("paused").await.0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_lacks_the_writers_of_a_table_claims_none_of_their_writes() {
+    let cluster = start_with_outdated_record(async |_| ()).await;
+    let node = cluster.node(1);
+    let table = node.table("t").unwrap();
+    let received = node.replication.received_writes(&[&table]).await;
+    assert!(received[0].upto_ms.is_some_and(|ms| ms <= table.created_ms));
     cluster.stop().await;
 }
 

@@ -143,20 +143,27 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
     }
 }
 
-/// A node of a rebuilt region can lead a partition before it has received the global state.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expiry_waits_while_only_the_catalog_knows_the_other_regions() {
+/// A region whose table is global in the catalog, but not in the global state. `prepare` runs while it is regional.
+pub(crate) async fn start_with_outdated_record(prepare: impl AsyncFnOnce(&Node)) -> Cluster {
     // At this level, the catalog accepts a copy that names no revision of the global state.
     let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
     cluster.make_table().await;
     let node = cluster.node(1);
-    enable(node).await;
+    prepare(node).await;
     node.context.tasks.set_suspended("global tables", true);
     let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
     let copy = GlobalSnapshot { version: 1, replicas: replicas.into(), ..Default::default() };
     let command = Command::SetGlobal { table: node.table("t").unwrap().id, global: Some(copy) };
     answered(async || node.context.control.region(&command).await).await.unwrap();
     eventually("the table is global", async || node.table("t").unwrap().global.is_some()).await;
+    cluster
+}
+
+/// A node that was down can lead a partition before its global state has caught up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn expiry_waits_while_only_the_catalog_knows_the_other_regions() {
+    let cluster = start_with_outdated_record(enable).await;
+    let node = cluster.node(1);
 
     put_until(node, "k", node.now_ms() / 1000).await;
     rt::sleep(Duration::from_secs(5)).await;
