@@ -216,7 +216,7 @@ impl AdminBackend for Node {
                 self.restores.compare_restored(&from, &restored, partition, at_ms).await?.to_json()
             }
             AdminCall::TableSwap { first, second } => {
-                table_swap(&self.context, &first, &second).await?.to_json()
+                table_swap(&self.replication, &first, &second).await?.to_json()
             }
             AdminCall::TableDrop { table } => {
                 self.restores.drop_restored_table(&table).await?.to_json()

@@ -6,12 +6,26 @@ use meridian_admin::types::{Swapped, TableName};
 use meridian_base::TableId;
 use meridian_control::region::{Done, Refusal};
 use meridian_replica::context::NodeContext;
+use meridian_replica::errors::unavailable_error;
+use meridian_replication::context::Replication;
+use meridian_runtime as rt;
+use std::time::Duration;
+
+/// How long a swap waits to learn of the newest triggers. It then proceeds, because it needs only its own region.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn table_swap(
-    node: &NodeContext,
+    replication: &Replication,
     first: &str,
     second: &str,
 ) -> Result<Swapped, AdminError> {
+    let node = &replication.node;
+    if !node.control.global_freshness.is_known() {
+        return Err(unavailable_error(
+            "nothing was swapped, because this node is still joining its cluster; repeat the command".to_owned(),
+        ));
+    }
+    let _ = rt::timeout(CONFIRM_TIMEOUT, replication.confirm_global()).await;
     let global = node.control.global_state();
     if global.tables().contains_key(first) || global.tables().contains_key(second) {
         return Err(global_table_error());

@@ -23,6 +23,7 @@ use serde_json::json;
 use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 async fn create_successor(node: &Node, stream: Option<StreamView>) {
     let definition = TableDefinition { stream, ..definition() };
@@ -275,5 +276,25 @@ async fn a_node_that_cannot_see_the_stream_of_the_successor_swaps_nothing() {
     assert!(result.is_err(), "{result:?}");
     replica.resume().await;
     assert_eq!(node.table("t").unwrap().id, before);
+    region.stop().await;
+}
+
+#[tokio::test]
+async fn a_swap_waits_for_a_trigger_that_its_node_has_not_applied() {
+    let mut region = streaming_region().await;
+    create_successor(region.node(1), None).await;
+    let group = region.node(1).context.identity_file.global_group().id();
+    let replica = StalledReplica::install_in(&mut region, group).await;
+    replica.stall_at("Trigger").await;
+    create(region.node(1), json!({})).await.unwrap();
+    assert!(replica.node.context.control.global_state().triggers().is_empty());
+
+    let resume = async {
+        rt::sleep(Duration::from_millis(500)).await;
+        replica.resume().await;
+    };
+    tokio::join!(swap(&replica.node), resume);
+    write(region.node(1), "a").await;
+    receives(&region.handlers.main, "a").await;
     region.stop().await;
 }

@@ -1,9 +1,10 @@
-//! A node whose replica of the region group stops applying entries. The test must run on a single thread.
+//! A node whose replica of a control group stops applying entries. The test must run on a single thread.
 
 use super::region::Region;
 use super::testing::{answered, eventually};
 use futures_util::FutureExt;
 use meridian_base::{GroupId, TableId};
+use meridian_control::global::{self, RegionStatus};
 use meridian_control::region::Command;
 use meridian_node::Node;
 use meridian_runtime as rt;
@@ -21,21 +22,35 @@ pub struct StalledReplica {
 }
 
 impl StalledReplica {
-    /// Restarts node 3, so that its task is the only one that had not applied entries before.
+    /// Prepares the replica of the region group.
     pub async fn install(region: &mut Region) -> StalledReplica {
+        Self::install_in(region, GroupId::Region).await
+    }
+
+    /// Restarts node 3, so that its task is the only one that had not applied entries before.
+    pub async fn install_in(region: &mut Region, group: GroupId) -> StalledReplica {
         region.stop_node(3).await;
         let others = Rc::new(RefCell::new(HashSet::new()));
         let seen = Rc::clone(&others);
         rt::set_interceptor(Box::new(move |point| {
-            if matches!(point, rt::Point::Apply(GroupId::Region)) {
+            if matches!(point, rt::Point::Apply(applying) if applying == group) {
                 seen.borrow_mut().insert(tokio::task::try_id());
             }
             None
         }));
-        let no_change = Command::DropRestoring { table: TableId(0) };
-        answered(async || region.node(1).context.control.region(&no_change).await)
-            .await
-            .unwrap_err();
+        let control = &region.node(1).context.control;
+        if group == GroupId::Region {
+            let no_change = Command::DropRestoring { table: TableId(0) };
+            answered(async || control.region(&no_change).await).await.unwrap_err();
+        } else {
+            let no_change = global::Command::SetRegionState {
+                region: "unknown".to_owned(),
+                to: RegionStatus::Lost,
+                expected_epoch: 0,
+                at_ms: 0,
+            };
+            answered(async || control.global(&no_change).await).await.unwrap_err();
+        }
         eventually("both others have applied an entry", async || others.borrow().len() == 2).await;
 
         let is_stalled = watch::Sender::new(false);
@@ -50,8 +65,8 @@ impl StalledReplica {
                 }
                 None
             }
-            rt::Point::Apply(GroupId::Region)
-                if !others.borrow().contains(&tokio::task::try_id()) =>
+            rt::Point::Apply(applying)
+                if applying == group && !others.borrow().contains(&tokio::task::try_id()) =>
             {
                 let mut stall = stall.subscribe();
                 Some(async move { drop(stall.wait_for(|is_stalled| !is_stalled).await) }.boxed())
