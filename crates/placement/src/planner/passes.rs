@@ -85,7 +85,7 @@ impl RegionTask for Planner {
         } else {
             plan_region(&self.node, &state, None).await;
             // Each partition of a changing table can cause a tick, so without a pause the surveys would be quadratic.
-            rt::sleep(survey_cost(unsettled_partitions(&state).count())).await;
+            rt::sleep(survey_cost(unsettled_partitions(&state).count()).min(IDLE_INTERVAL)).await;
         }
         let state = self.node.control.region_state();
         Ok(Some(if is_pending(&state) {

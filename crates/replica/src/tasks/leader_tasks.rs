@@ -150,11 +150,12 @@ async fn run(
         return;
     }
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let began = rt::now();
     loop {
         news.mark_unchanged();
         let leading = *term.borrow_and_update();
         if leading.is_some() && task.needs_global_state() && !global.is_known() {
-            report.record_pending_work();
+            report.record_wait_for_global_state(began.elapsed());
             if let Ok(Err(_)) = rt::timeout(backoff.take(), term.changed()).await {
                 return;
             }
@@ -206,7 +207,7 @@ async fn run(
 mod tests {
     use super::*;
     use crate::control::freshness::Freshness;
-    use crate::tasks::task_board::TaskBoard;
+    use crate::tasks::task_board::{TaskBoard, TaskState};
 
     /// Notifies the partition's tasks and fails.
     struct Failing(watch::Sender<u64>);
@@ -240,12 +241,17 @@ mod tests {
     async fn a_task_waits_for_the_global_state() {
         let (notify, ticks) = watch::channel(0);
         let (_leading, term) = watch::channel(Some(1));
-        let report = Arc::new(TaskBoard::default()).begin("failing", "");
+        let board = Arc::new(TaskBoard::default());
+        let report = board.begin("failing", "");
         let global = FreshnessCell::default();
         let running = run(ticks.clone(), term, &global, &report, Box::new(Failing(notify)));
         let mut running = std::pin::pin!(running);
-        assert!(rt::timeout(Duration::from_secs(5), &mut running).await.is_err());
+        assert!(rt::timeout(Duration::from_secs(15), &mut running).await.is_err());
         assert_eq!(*ticks.borrow(), 0);
+        let state = board.all().remove(0).state;
+        assert!(
+            matches!(&state, TaskState::Failing { error, .. } if error.contains("global state"))
+        );
 
         global.raise(Freshness::Stored);
         assert!(rt::timeout(Duration::from_secs(5), &mut running).await.is_err());

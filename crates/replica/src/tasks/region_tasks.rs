@@ -146,10 +146,14 @@ impl Runner {
         let mut global = self.global.clone();
         report.record_start();
         let mut task = (self.new)();
+        let began = rt::now();
+        while task.needs_global_state() && !self.global_freshness.is_known() {
+            report.record_wait_for_global_state(began.elapsed());
+            rt::sleep(POLL_INTERVAL).await;
+        }
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
-            let awaits_global = task.needs_global_state() && !self.global_freshness.is_known();
-            if report.is_suspended() || awaits_global {
+            if report.is_suspended() {
                 rt::sleep(POLL_INTERVAL).await;
                 continue;
             }

@@ -7,6 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+/// How long a task may wait for the global state before it is shown as failing.
+const GLOBAL_STATE_WAIT_S_MAX: u64 = 10;
+
 /// The error of a task that panicked. The message of the panic is left out, because it may quote an item.
 const PANICKED: &str = "the task panicked and was restarted; see the log of the node";
 
@@ -176,6 +179,15 @@ impl TaskReporter {
     /// Reports a success after which more work is pending.
     pub fn record_pending_work(&self) {
         self.note(|row| row.entry = Entry::Running { allows_sleep: false });
+    }
+
+    /// Reports that the task is waiting for the global state. A long wait counts as a failure, so that the operator sees it.
+    pub(crate) fn record_wait_for_global_state(&self, waited: Duration) {
+        if waited.as_secs() < GLOBAL_STATE_WAIT_S_MAX {
+            self.record_pending_work();
+        } else {
+            self.record_failure("this node has not received the global state; check that a majority of the regions is reachable");
+        }
     }
 
     /// Reports a failed attempt.
