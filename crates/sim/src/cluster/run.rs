@@ -164,6 +164,8 @@ async fn scenario(world: Arc<World>) {
     let recovery = async {
         join_results(operators).await;
         let checks = join_results(workloads).await;
+        // A fault that an operator has injected can outlast that operator.
+        drop(world.fault_lock.write().await);
         routers::await_convergence(&world).await;
         become_healthy(&world).await;
         if modes.finish(&world).await {

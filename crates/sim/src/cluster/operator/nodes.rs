@@ -173,13 +173,9 @@ async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
     let new = world.add_host(old.site, seeds);
     world.journal.event(Event::NodeReplaced, format_args!("node {} by node {}", old.id, new.id));
     let is_peer = |host: &Host| host.site == old.site && ![old.id, new.id].contains(&host.id);
-    let state = || Some(world.region_state(old.site.region)?.nodes().get(&new.id)?.state);
-    let is_cancelled = || {
-        world.was_cancellation_requested(&format!("add-node/{}", new.id))
-            && state().is_some_and(NodeState::is_removed)
-    };
+    let state = || state_of(&world, &new);
     let mut is_added = world.plan.auto_join;
-    while !is_cancelled() {
+    while !is_addition_cancelled(&world, &new) {
         if !is_added {
             match operator.call(is_peer, AdminCall::NodeAdd { node: new.id.0 }).await {
                 Ok(_) => is_added = true,
@@ -195,6 +191,29 @@ async fn add(operator: &mut Session, old: &Host) -> Option<Arc<Host>> {
     }
     world.retire(&new);
     None
+}
+
+fn state_of(world: &World, host: &Host) -> Option<NodeState> {
+    Some(world.region_state(host.site.region)?.nodes().get(&host.id)?.state)
+}
+
+/// Whether a cancellation has removed a node that was joining. Its id cannot be used again.
+pub fn is_addition_cancelled(world: &World, host: &Host) -> bool {
+    world.was_cancellation_requested(&format!("add-node/{}", host.id))
+        && (state_of(world, host).is_some_and(NodeState::is_removed)
+            || world.global().is_some_and(|global| global.was_node_removed(host.id, None)))
+}
+
+/// Waits until a node has joined. If its addition is cancelled instead, adds another node in its place.
+pub async fn replace_if_cancelled(operator: &mut Session, host: &Host) {
+    let world = Arc::clone(&operator.world);
+    while state_of(&world, host) == Some(NodeState::Joining) {
+        operator.wait(format!("node {} is joining", host.id)).await;
+    }
+    if is_addition_cancelled(&world, host) {
+        world.retire(host);
+        while add(operator, host).await.is_none() {}
+    }
 }
 
 /// Replaces every node of a region. The first new node then loses its log, when none of the nodes

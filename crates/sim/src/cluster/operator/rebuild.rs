@@ -7,7 +7,9 @@
 
 use crate::cluster::hosts::host::Host;
 use crate::cluster::operator::failback::{fail_back_all, fail_back_others};
-use crate::cluster::operator::nodes::{ROLLBACK_MIN, lose_log};
+use crate::cluster::operator::nodes::{
+    ROLLBACK_MIN, is_addition_cancelled, lose_log, replace_if_cancelled,
+};
 use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
@@ -141,16 +143,13 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
     }
     routers::await_return(operator, region).await;
     world.journal.event(Event::RegionRebuilt, &name);
+    for host in world.hosts_of(region) {
+        replace_if_cancelled(operator, &host).await;
+    }
     operator.await_redundancy().await;
     if !world.plan.feature_level.allows(Feature::Succession) {
         waive_missing_policies(operator, region).await;
     }
-}
-
-/// Whether a cancellation has removed a node that was joining. Its id cannot be used again.
-fn is_addition_cancelled(world: &World, host: &Host) -> bool {
-    world.was_cancellation_requested(&format!("add-node/{}", host.id))
-        && world.global().is_some_and(|global| global.was_node_removed(host.id, None))
 }
 
 /// A region that was lost before the upgrade was finalized has not copied its settings. If it is rebuilt afterwards, its

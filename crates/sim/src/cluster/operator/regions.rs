@@ -24,6 +24,7 @@ use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_runtime as rt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 const ACTIONS: [Event; 12] = [
@@ -161,9 +162,14 @@ async fn build_backlog(operator: &mut Session, region: usize) {
     let third = world.plan.regions().find(|other| ![region, world.plan.home].contains(other));
     rt::spawn(async move {
         let Ok(_fault_guard) = world.fault_lock.try_read() else { return };
-        let _partition =
+        let partition =
             separate_regions(&world, [region, third.unwrap_or(world.plan.home)], duration);
         rt::sleep(duration).await;
+        drop(partition);
+        // The policy `auto` can still act on a report that the partition has delayed. The recovery waits for the guard.
+        if !world.is_fault_phase.load(Relaxed) {
+            rt::sleep(Duration::from_secs(2)).await;
+        }
     });
     operator.pause(300, 800).await;
 }
