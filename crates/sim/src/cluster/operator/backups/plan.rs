@@ -51,6 +51,12 @@ pub async fn run(world: Arc<World>) {
         {
             break;
         }
+        // An override of the majority discards a plan that the survivors had not received.
+        if world.journal.has_occurred(Event::GlobalGroupReplaced)
+            && world.global().is_some_and(|global| !global.backup_plans().contains_key(NAME))
+        {
+            let _ = operator.call(at_home, apply.clone()).await;
+        }
         operator.wait("no restore test has passed").await;
     }
     let remove = AdminCall::RemovePlan { name: NAME.to_owned() };
