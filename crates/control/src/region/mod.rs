@@ -192,8 +192,9 @@ pub struct TableRecord {
     /// `Feature::Succession`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub trigger_starts: BTreeMap<u64, u64>,
-    /// While the replica is incomplete, the regions that stopped responding to its forwarded requests. Those regions
-    /// may lack writes that other regions have served since. Requires `Feature::Takeovers`.
+    /// While the replica is incomplete, the regions that stopped responding to its forwarded requests, or that the
+    /// routers have left. Those regions may lack writes that other regions have served since.
+    /// Requires `Feature::Takeovers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_sources: BTreeSet<String>,
     /// The discarded records of the split parents that have been removed. Requires `Feature::DiscardTotals`.

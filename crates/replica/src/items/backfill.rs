@@ -6,6 +6,7 @@
 //! - A source that stops responding is replaced through the region's state, so all nodes switch to the same new source.
 //!   They do not switch back when the old source responds again, because it may lack writes that the new one has
 //!   served.
+//! - A region that the routers have left is recorded in the same way, because a node forgets their notices when it restarts.
 //! - Nothing is forwarded below `Feature::Takeovers`, because no fence would stop it when the replica is complete.
 //!
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items` and `takeover`.
@@ -29,6 +30,15 @@ impl Items {
         let successor = sources.remove(next);
         let failed = sources.into_iter().take(next).chain(table.failed_sources.iter().cloned());
         Some(failed.filter(|region| *region != successor).collect())
+    }
+
+    /// The next value of [`TableRecord::failed_sources`], if it lacks a region that is passed over because the routers
+    /// have left it.
+    pub fn abandoned_sources(&self, table: &TableRecord) -> Option<BTreeSet<String>> {
+        let others = self.ranked_sources(table).into_iter().skip(1);
+        let mut failed = table.failed_sources.clone();
+        failed.extend(others.filter(|region| self.notices.is_abandoned(region)));
+        (failed != table.failed_sources).then_some(failed)
     }
 
     fn responds(&self, region: &str) -> bool {

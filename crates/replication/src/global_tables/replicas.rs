@@ -113,7 +113,14 @@ pub async fn replace_failed_sources(
         if !state.is_incomplete(table) {
             continue;
         }
-        let Some(regions) = node.items.failed_sources(table) else { continue };
+        let Some(regions) = node.items.failed_sources(table) else {
+            if let Some(regions) = node.items.abandoned_sources(table) {
+                // The source stays the same. After a failure, the next call repeats this.
+                let command = Command::SetFailedSources { table: table.id, regions };
+                let _ = node.control.propose_region_in_term(term, &command).await;
+            }
+            continue;
+        };
         let same = earlier.remove(&table.id).filter(|(suspected, _)| *suspected == regions);
         let since = same.map_or_else(rt::now, |(_, since)| since);
         if since.elapsed() < SUSPICION_MIN {

@@ -134,6 +134,19 @@ async fn requests_do_not_return_to_a_source_that_has_failed() {
     cluster.stop().await;
 }
 
+/// A restart would make a node forget what the routers have reported.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_catalog_records_a_source_that_the_routers_have_left() {
+    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let node = cluster.node(3);
+    node.context.notices.add_abandoned([("region-1".to_owned(), 0)].into());
+    eventually("the region is recorded", async || {
+        node.table(TABLE).unwrap().failed_sources.contains("region-1")
+    })
+    .await;
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_partial_replica_serves_only_after_its_promotion() {
     let cluster = start(FeatureLevel::LATEST, 3, 1, &[TABLE]).await;
