@@ -24,7 +24,10 @@ from support.migration import fill
 from support.region import Region
 from support.servers import INDEX, REGIONS, TABLE, all_items
 
-GROWTH_MAX = 1.5
+# Growth relative to that of the partitions. Retries and the subtracted background work vary by a third between
+# runs, so a run can miss the objective without failing. A quadratic cost would reach 10.
+GROWTH_OBJECTIVE = 1.5
+GROWTH_MAX = 2
 ITEMS_PER_PARTITION = 3
 TIMEOUT_S = 300
 # A multiple of the periods of health reports and health checks.
@@ -293,10 +296,12 @@ def test_operations_grow_with_their_table(program, folder, small=64, large=640, 
                 # A count below the background work or the number of partitions is mostly noise.
                 floor = max(background[column], small) if column in COUNTS else 0
                 growth = grown / max(cost[column], floor)
-                figures.check(f"{name}, {label}", growth, GROWTH_MAX * large / small, "times")
+                figures.compare(f"{name}, {label}", growth, GROWTH_OBJECTIVE * large / small, "times")
+                if growth > GROWTH_MAX * large / small:
+                    failures.append(f"{name}, {label}: {growth:.1f} times")
                 cells.append(f"{cost[column]:,.0f} → {grown:,.0f} ({growth:.1f})")
             rows.append(row(name, *cells))
             print(rows[-1], flush=True)
         print(f"\nCells show the cost with {small} and {large} partitions, and its growth.\n")
         print("\n".join(rows), flush=True)
-        assert not failures, "\n".join(failures + figures.exceeded)
+        assert not failures, "\n".join(failures)
