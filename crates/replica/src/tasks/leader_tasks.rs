@@ -97,7 +97,8 @@ pub(super) fn start_in_terms(
         let global = Arc::clone(&node.control.global_freshness);
         let mut first = Some(task);
         rt::spawn(async move {
-            let (report, global) = (&report, &global);
+            let report = &report;
+            let global = &global;
             let start = move || {
                 let task = first.take().unwrap_or_else(|| factory(&hosted));
                 run(hosted.replica.news(), term.clone(), global, report, task)
