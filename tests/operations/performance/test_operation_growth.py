@@ -24,8 +24,8 @@ from support.migration import fill
 from support.region import Region
 from support.servers import INDEX, REGIONS, TABLE, all_items
 
-# Growth relative to that of the partitions. Retries and the subtracted background work vary by a third between
-# runs, so a run can miss the objective without failing. A quadratic cost would reach 10.
+# Growth relative to that of the partitions. Retries and the subtracted background work vary by a third
+# between runs, so a run can miss the objective without failing. A quadratic cost would reach 10.
 GROWTH_OBJECTIVE = 1.5
 GROWTH_MAX = 2
 ITEMS_PER_PARTITION = 3
