@@ -276,6 +276,15 @@ fn check_listed(
     stranded: impl Iterator<Item = Change>,
     returned: &Failback,
 ) {
+    // Only a region in service can list them. Below the level of witnesses, a standby may have stayed Evacuated.
+    let is_out_of_service = |region: usize| {
+        REGIONS[region] == returned.region || world.status(region) != Some(RegionStatus::Active)
+    };
+    if world.plan.regions().all(is_out_of_service)
+        && returned.warnings.iter().any(|warning| warning.contains("are not listed"))
+    {
+        return;
+    }
     let changes = world.changes.of(items);
     for write in stranded
         .filter(|write| changes.iter().any(|other| !other.is_local && is_same(other, write)))
