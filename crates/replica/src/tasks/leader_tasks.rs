@@ -245,7 +245,8 @@ mod tests {
         let board = Arc::new(TaskBoard::default());
         let report = board.begin("failing", "");
         let global = FreshnessCell::default();
-        let running = run(ticks.clone(), term, &global, &report, Box::new(Failing(notify)));
+        let (_changes, news) = watch::channel(0);
+        let running = run(news, term, &global, &report, Box::new(Failing(notify)));
         let mut running = std::pin::pin!(running);
         assert!(rt::timeout(Duration::from_secs(15), &mut running).await.is_err());
         assert_eq!(*ticks.borrow(), 0);
