@@ -52,11 +52,14 @@ pub async fn remove(
     }
     let state = node.confirmed_region_state().await;
     let state = state.ok_or(ReplicaError::UnconfirmedState)?;
-    persist_catalog(node).await?;
     let catalog = Catalog::of(&state);
     orphans.retain(|id| {
         catalog.partition(*id).is_none_or(|record| !is_assigned_here(replicas, &catalog, record))
     });
+    if orphans.is_empty() {
+        return Ok(());
+    }
+    persist_catalog(node).await?;
     if orphans.iter().any(|id| {
         replicas.moving.lock().expect("the lock is not poisoned").contains(id)
             || node.hosting.has_replica(*id)

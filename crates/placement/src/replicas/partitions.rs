@@ -536,7 +536,8 @@ pub async fn close(replicas: &LocalReplicas, partition: PartitionId, has_moved: 
         return false;
     }
     let Some(spec) = spec else { return true };
-    if ownership::persist_catalog(node).await.is_err() {
+    if let Err(error) = ownership::persist_catalog(node).await {
+        tracing::warn!(partition = partition.0, why = %error, "cannot sync the log before removing a replica");
         return false;
     }
     let engine = Arc::clone(&node.engine);
