@@ -237,9 +237,9 @@ impl PeerHandler {
                 Ok(ControlResponse::Done)
             }
             ControlRequest::GlobalGroup => {
-                let GlobalGroupReport { group, revision, works } =
+                let GlobalGroupReport { group, revision, works, regions } =
                     self.node.membership.groups.global_group_report().await;
-                Ok(ControlResponse::GlobalGroup { group, revision, works })
+                Ok(ControlResponse::GlobalGroup { group, revision, works, regions })
             }
             ControlRequest::EnterGlobalGroup(group) => {
                 let groups = Arc::clone(&self.node.membership.groups);

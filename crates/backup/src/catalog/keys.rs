@@ -52,6 +52,12 @@ impl Archive {
             return Ok(());
         };
         report.key = Some(key.to_string());
+        if !self.node.control.has_states() {
+            let error =
+                "it has not joined a cluster yet, so it does not know which data keys are needed";
+            report.errors.push(error.to_owned());
+            return Ok(());
+        }
         let own = self.own_archive().map(|own| ArchiveOwner { vault: vault.clone(), ..own });
         let mut has_own_keys = false;
         for owner in self.archive_owners(vault.as_deref()).await? {

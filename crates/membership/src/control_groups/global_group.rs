@@ -10,12 +10,13 @@
 use crate::control_groups::open::ControlGroups;
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::global::GlobalState;
+use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_replica::control::control_machine::{ControlMachine, delete_state};
 use meridian_replica::identity::GlobalGroup;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
 use meridian_transport::{CallError, GLOBAL_GROUP_REPLACED, Kind};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,8 @@ pub struct GlobalGroupReport {
     pub revision: u64,
     /// Whether the group has a leader with a majority, which the node reaches.
     pub works: bool,
+    /// The regions that are not Lost in the node's global state.
+    pub regions: BTreeSet<String>,
 }
 
 impl ControlGroups {
@@ -197,7 +200,9 @@ impl ControlGroups {
         let state = self.node.control.global_state();
         let works = works.unwrap_or(false) && !state.is_predecessor();
         let group = self.node.identity_file.global_group();
-        GlobalGroupReport { group, revision: state.revision(), works }
+        let remaining = state.regions().iter().filter(|(_, it)| it.status != RegionStatus::Lost);
+        let regions = remaining.map(|(name, _)| name.clone()).collect();
+        GlobalGroupReport { group, revision: state.revision(), works, regions }
     }
 
     /// Asks a node about its global group. A node of release 0.1.0 refuses the request.
@@ -211,8 +216,8 @@ impl ControlGroups {
         let message = Bytes::from(encode(&ControlRequest::GlobalGroup));
         let response = self.node.peers.call(node, Kind::Control, message, REQUEST_TIMEOUT).await?;
         match decode(&response) {
-            Ok(ControlResponse::GlobalGroup { group, revision, works }) => {
-                Ok(GlobalGroupReport { group, revision, works })
+            Ok(ControlResponse::GlobalGroup { group, revision, works, regions }) => {
+                Ok(GlobalGroupReport { group, revision, works, regions })
             }
             Ok(_) | Err(_) => Err(CallError::Unknown),
         }

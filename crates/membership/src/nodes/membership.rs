@@ -57,8 +57,7 @@ impl Membership {
 
     /// The reason why the node has no control state yet, if there is one.
     pub fn not_joined_reason(&self) -> Option<String> {
-        let control = &self.node.control;
-        if control.region_freshness.is_known() && control.global_freshness.is_known() {
+        if self.node.control.has_states() {
             return None;
         }
         let id = self.node.id();

@@ -207,6 +207,7 @@ impl RegionOperations {
                 names(responding)
             )));
         }
+        self.check_regions_are_known(region, survey)?;
         let is_silent = |name: &str| {
             let mut nodes = state.nodes_of(name).peekable();
             nodes.peek().is_some() && nodes.all(|(id, _)| !survey.reports.contains_key(&id))
@@ -223,6 +224,23 @@ impl RegionOperations {
             )));
         }
         self.check_majority_here(&survey.reports.keys().copied().collect())
+    }
+
+    /// Refuses if this node has missed the addition or the failback of a region other than the lost one. It would
+    /// overlook that region, which may form a majority with the lost one.
+    fn check_regions_are_known(&self, lost: &str, survey: &Survey) -> Result<(), AdminError> {
+        let Some(own) = survey.reports.get(&self.node.id()) else { return Ok(()) };
+        for (node, other) in &survey.reports {
+            let is_newer = other.group.id() == own.group.id() && other.revision > own.revision;
+            let missed = other.regions.difference(&own.regions).find(|name| *name != lost);
+            if is_newer && let Some(missed) = missed {
+                return Err(AdminError::Refused(format!(
+                    "this node has missed the addition or the failback of {missed}, which node {node} knows: send \
+                     the command to node {node} with --endpoint"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Any two majorities of this region share a node, which knows the groups that were created

@@ -196,6 +196,8 @@ impl AdminBackend for Node {
             )
             .to_json(),
             AdminCall::DeleteArchived(request) => {
+                // An outdated state can lack a region, whose objects would then count as abandoned.
+                self.replication.confirmed_state().await?;
                 self.restores.delete_archived(*request).await.map(|()| Empty {})?.to_json()
             }
             AdminCall::CheckKeys => self.archive.check_keys().await.to_json(),

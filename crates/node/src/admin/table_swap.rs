@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// How long a swap waits to learn of the newest triggers. It then proceeds, because it needs only its own region.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+const UNCONFIRMED: &str = "This node could not reach a quorum of the global group. If a trigger for either name was \
+                           created while the node was cut off, that trigger may miss changes.";
 
 pub(crate) async fn table_swap(
     replication: &Replication,
@@ -20,12 +22,12 @@ pub(crate) async fn table_swap(
     second: &str,
 ) -> Result<Swapped, AdminError> {
     let node = &replication.node;
-    if !node.control.global_freshness.is_known() {
+    if !node.control.has_states() {
         return Err(unavailable_error(
             "nothing was swapped, because this node is still joining its cluster; repeat the command".to_owned(),
         ));
     }
-    let _ = rt::timeout(CONFIRM_TIMEOUT, replication.confirm_global()).await;
+    let confirmed = rt::timeout(CONFIRM_TIMEOUT, replication.await_global_quorum()).await;
     let global = node.control.global_state();
     if global.tables().contains_key(first) || global.tables().contains_key(second) {
         return Err(global_table_error());
@@ -39,6 +41,9 @@ pub(crate) async fn table_swap(
     }
     let mut notes = swapped_policies::unmapped(&state, first, second);
     notes.extend(swapped_policies::unmapped(&state, second, first));
+    if !matches!(confirmed, Ok(Ok(_))) {
+        notes.push(UNCONFIRMED.to_owned());
+    }
     let outcome = prepare_and_swap(node, first, second, &policies).await;
     // After an unknown outcome, the policies must keep both names.
     if matches!(outcome, Err(AdminError::Refused(_) | AdminError::TableNotFound(_))) {

@@ -116,6 +116,11 @@ impl ControlClient {
         }
     }
 
+    /// Whether the node has the states of both control groups. It lacks them until it has joined a cluster.
+    pub fn has_states(&self) -> bool {
+        self.region_freshness.is_known() && self.global_freshness.is_known()
+    }
+
     /// The region's state as this node knows it.
     pub fn region_state(&self) -> Arc<region::RegionState> {
         Arc::clone(&self.region.borrow())

@@ -413,6 +413,9 @@ pub enum ControlResponse {
         revision: u64,
         /// Whether the node reaches a leader of the group that has a majority.
         works: bool,
+        /// The regions that are not Lost in that state. Releases before 0.6.0 report none.
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        regions: BTreeSet<String>,
     },
     /// To `RegionHealth`; none if the node cannot report on its region.
     RegionHealth(Option<Box<RegionHealth>>),

@@ -98,16 +98,23 @@ impl Replication {
         keep_regional: bool,
         force: bool,
     ) -> Result<Evacuation, AdminError> {
-        let is_confirmed = self.confirm_global().await;
+        // An outdated state can show an earlier evacuation as running, whose outcome would be reported as this one's.
+        let quorum = self.confirmed_state().await;
         let global = self.node.control.global_state();
         let known = record(&global, region)?.clone();
+        if let Err(error) = quorum {
+            // A region that does not respond is the more useful explanation.
+            if known.status.is_active() {
+                let target = self.evacuation_target(&global, region, target)?;
+                self.check_regions_respond(&global, region, &target)?;
+            }
+            return Err(error);
+        }
         if let Some(operation @ Operation { work: Work::Evacuate(work), .. }) =
             global.operation(region, Kind::Evacuate)
             && target.as_ref().is_none_or(|target| *target == work.target)
             && (operation.is_running()
-                || is_confirmed
-                    && operation.is_completed()
-                    && known.status == RegionStatus::Evacuated)
+                || operation.is_completed() && known.status == RegionStatus::Evacuated)
         {
             return self.report_evacuation(&self.await_completion(operation).await?, work).await;
         }

@@ -88,6 +88,8 @@ impl Replication {
             }
             rt::sleep(POLL_INTERVAL).await;
         }
+        // The returning nodes may be needed for the quorum. An outdated state can show an earlier failback as running.
+        self.confirmed_state().await?;
         let is_other_lost_region = |name: &str| {
             let global = self.node.control.global_state();
             name != region && record(&global, name).is_ok_and(|it| it.status == RegionStatus::Lost)

@@ -90,16 +90,20 @@ impl Replication {
         &self,
         feature: Feature,
     ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
-        if self.await_global_quorum().await.is_err() {
-            return Err(unavailable_error(
-                "nothing was changed, because this node cannot reach a majority of the global group; \
-                 see `meridian admin status`",
-            ));
-        }
-        let global = self.node.control.global_state();
+        let global = self.confirmed_state().await?;
         let allowed = global.feature_level().require(feature);
         allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         Ok(global)
+    }
+
+    /// The current global state, for a command that has changed nothing yet.
+    pub async fn confirmed_state(&self) -> Result<std::sync::Arc<GlobalState>, AdminError> {
+        self.await_global_quorum().await.map_err(|_| {
+            unavailable_error(
+                "nothing was changed, because this node cannot reach a majority of the global group; \
+                 see `meridian admin status`",
+            )
+        })
     }
 
     /// Moves the tables, waits for a move that is in progress, or reports that they are already there. A move to their

@@ -184,7 +184,7 @@ pub struct SwapRequest {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Swapped {
     pub tables: Vec<TableName>,
-    /// The changes to the tables' resource policies.
+    /// The changes to the tables' resource policies, and any warning about triggers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

@@ -16,6 +16,7 @@ mod namesakes;
 pub(crate) mod notices;
 mod operations;
 mod outages;
+mod outdated_state;
 mod readiness;
 pub(crate) mod region_members;
 pub(crate) mod rpo_limit;
