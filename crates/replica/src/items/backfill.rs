@@ -7,6 +7,8 @@
 //!   They do not switch back when the old source responds again, because it may lack writes that the new one has
 //!   served.
 //! - A region that the routers have left is recorded in the same way, because a node forgets their notices when it restarts.
+//!   It becomes the source again only if the current source fails, or if it has been failed back and the routers leave
+//!   the current source.
 //! - Nothing is forwarded below `Feature::Takeovers`, because no fence would stop it when the replica is complete.
 //!
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items` and `takeover`.
@@ -32,12 +34,34 @@ impl Items {
         Some(failed.filter(|region| *region != successor).collect())
     }
 
-    /// The next value of [`TableRecord::failed_sources`], if it lacks a region that is passed over because the routers
-    /// have left it.
+    /// The next value of [`TableRecord::failed_sources`], if it lacks a region that the routers have left. If they
+    /// have left the source for a recorded region that has been failed back, that region becomes the source again.
     pub fn abandoned_sources(&self, table: &TableRecord) -> Option<BTreeSet<String>> {
-        let others = self.ranked_sources(table).into_iter().skip(1);
+        let sources = self.ranked_sources(table);
+        let mut source = sources.first()?;
         let mut failed = table.failed_sources.clone();
-        failed.extend(others.filter(|region| self.notices.is_abandoned(region)));
+        let global = self.control.global_state();
+        let takes_traffic =
+            |region: &str| global.regions().get(region).is_some_and(|it| it.takes_traffic());
+        let is_abandoned = |region: &str| self.notices.is_abandoned(region);
+        // Without a failback, nothing shows that a recorded region has the writes that the source has served.
+        let has_failed_back = |region: &str| {
+            global.regions().get(region).is_some_and(|it| it.restored_ms > Some(table.created_ms))
+        };
+        let can_serve = |region: &str| {
+            has_failed_back(region)
+                && takes_traffic(region)
+                && !is_abandoned(region)
+                && self.responds(region)
+        };
+        if takes_traffic(source)
+            && is_abandoned(source)
+            && let Some(successor) = sources.iter().find(|region| can_serve(region))
+        {
+            failed.remove(successor);
+            source = successor;
+        }
+        failed.extend(sources.iter().filter(|it| *it != source && is_abandoned(it)).cloned());
         (failed != table.failed_sources).then_some(failed)
     }
 

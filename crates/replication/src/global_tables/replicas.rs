@@ -115,7 +115,7 @@ pub async fn replace_failed_sources(
         }
         let Some(regions) = node.items.failed_sources(table) else {
             if let Some(regions) = node.items.abandoned_sources(table) {
-                // The source stays the same. After a failure, the next call repeats this.
+                // The routers have already decided, so there is no delay. After a failure, the next call repeats this.
                 let command = Command::SetFailedSources { table: table.id, regions };
                 let _ = node.control.propose_region_in_term(term, &command).await;
             }

@@ -1,6 +1,7 @@
 //! Replicas that are being backfilled: what they forward and refuse, their takeover, and the loss of their source.
 
 use super::handover::{increment, lost_among};
+use super::outdated_state::set_status;
 use crate::cluster_tests::harness::accounts::{
     KEYS, TABLES, add, balance, deposit, key, send, send_with_tokens, start, succeeds,
 };
@@ -12,7 +13,8 @@ use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_admin::types::PromoteRequest;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_control::feature_level::FeatureLevel;
-use meridian_control::region::TableRecord;
+use meridian_control::global::RegionStatus;
+use meridian_control::region::{Command, TableRecord};
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::network::is_alive;
 use meridian_routing::fencing::Tokens;
@@ -142,6 +144,29 @@ async fn the_catalog_records_a_source_that_the_routers_have_left() {
     node.context.notices.add_abandoned([("region-1".to_owned(), 0)].into());
     eventually("the region is recorded", async || {
         node.table(TABLE).unwrap().failed_sources.contains("region-1")
+    })
+    .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recorded_source_serves_again_only_after_its_failback() {
+    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let node = cluster.node(3);
+    let table = node.table(TABLE).unwrap().id;
+    let record = Command::SetFailedSources { table, regions: ["region-1".to_owned()].into() };
+    answered(async || node.context.control.region(&record).await).await.unwrap();
+    eventually("it is recorded", async || !node.table(TABLE).unwrap().failed_sources.is_empty())
+        .await;
+
+    node.context.notices.add_abandoned([("region-2".to_owned(), 0)].into());
+    assert_eq!(node.context.items.abandoned_sources(&node.table(TABLE).unwrap()), None);
+
+    for status in [RegionStatus::Lost, RegionStatus::Recovering, RegionStatus::Active] {
+        set_status(node, "region-1", status).await;
+    }
+    eventually("only the second region is recorded", async || {
+        node.table(TABLE).unwrap().failed_sources == ["region-2".to_owned()].into()
     })
     .await;
     cluster.stop().await;
