@@ -104,16 +104,20 @@ fn forgotten_nodes(node: &NodeContext, state: &RegionState) -> Vec<(NodeId, Boot
 
 async fn register_globally(membership: &Membership, bootstrap: &Bootstrap) -> bool {
     let node = &membership.node;
+    let group = node.identity_file.global_group();
     let state = node.control.global_state();
-    let leads = node.hosting.global().is_some_and(|g| g.leader_term().is_some());
+    // While the node enters another group, it may still lead the previous one.
+    let leads =
+        node.hosting.global().is_some_and(|it| it.id() == group.id() && it.leader_term().is_some());
     if state.is_predecessor() {
         if leads {
-            let _ = node.control.global(&state.refound_command(node.options.clock.now_ms())).await;
+            let created_ms = group.created_ms().unwrap_or_else(|| node.options.clock.now_ms());
+            let _ = node.control.global(&state.refound_command(created_ms)).await;
         }
         return false;
     }
     if state.cluster().is_none() {
-        if leads && node.identity_file.global_group().is_first() {
+        if leads && group.is_first() {
             let command =
                 record::init_command(bootstrap.cluster, &bootstrap.regions, bootstrap.at_ms);
             let _ = node.control.global(&command).await;

@@ -88,7 +88,8 @@ impl RegionOperations {
         let founder = newest.map_or(self.node.id(), |(node, _)| **node);
         let replaced: Vec<GlobalGroup> = reports.map(|one| one.group.clone()).collect();
         let id = GroupId::Global(GlobalGroupId::later(rt::random()));
-        let group = GlobalGroup::replacing(id, &replaced, founder);
+        let group =
+            GlobalGroup::replacing(id, &replaced, founder, self.node.options.clock.now_ms());
         tracing::warn!(region, %founder, "recreating the global group without a lost region");
         let others = staying.keys().filter(|node| ***node != founder);
         let entered = join_all(others.map(|node| self.request_enter(**node, &group))).await;

@@ -82,6 +82,9 @@ pub struct Bootstrap {
     pub directories: BTreeMap<u64, u64>,
 }
 
+/// How much later than a group its successor counts as created. It covers the revisions that `Refound` skips in both.
+const REPLACEMENT_INTERVAL_MS_MIN: u64 = 2_000;
+
 /// Which global group a node belongs to; the same on every node of that group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GlobalGroup {
@@ -92,14 +95,32 @@ pub struct GlobalGroup {
     /// The node that bootstraps the group. It is 0 for the first group, which the cluster's initial
     /// members bootstrap, and when the node may no longer do so.
     founder: u64,
+    /// When the group was created to replace others, if by release 0.6.0 or later. The group's revisions start from this
+    /// time, so they stay below those of its successor even if its founder bootstraps it after the successor has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created_ms: Option<u64>,
 }
 
 impl GlobalGroup {
     /// A group that replaces other groups, and all groups that those had replaced.
-    pub fn replacing(id: GroupId, replaced: &[GlobalGroup], founder: NodeId) -> Self {
+    pub fn replacing(id: GroupId, replaced: &[GlobalGroup], founder: NodeId, now_ms: u64) -> Self {
         let ids = replaced.iter().map(|group| group.id);
         let before = replaced.iter().flat_map(|group| group.replaces.iter().copied());
-        GlobalGroup { id: id.to_u64(), replaces: ids.chain(before).collect(), founder: founder.0 }
+        // The replaced groups may have been created by nodes whose clocks are ahead.
+        let later = replaced
+            .iter()
+            .filter_map(|group| group.created_ms)
+            .map(|ms| ms.saturating_add(REPLACEMENT_INTERVAL_MS_MIN));
+        GlobalGroup {
+            id: id.to_u64(),
+            replaces: ids.chain(before).collect(),
+            founder: founder.0,
+            created_ms: Some(later.fold(now_ms, u64::max)),
+        }
+    }
+
+    pub fn created_ms(&self) -> Option<u64> {
+        self.created_ms
     }
 
     pub fn id(&self) -> GroupId {

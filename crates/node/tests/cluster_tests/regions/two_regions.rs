@@ -158,7 +158,7 @@ async fn the_region_without_the_majority_goes_on_alone_and_takes_the_other_back(
     // bootstrap.
     let old = two.node(4).context.identity_file.global_group();
     let cut_off =
-        GlobalGroup::replacing(GroupId::Global(GlobalGroupId::later(5)), &[old], NodeId(3));
+        GlobalGroup::replacing(GroupId::Global(GlobalGroupId::later(5)), &[old], NodeId(3), 0);
     two.node(4).membership.groups.enter_global_group(&cut_off).await.unwrap();
     two.stop_nodes([4]).await;
     let alone = survivor.call(fail("region-1")).await;
@@ -437,8 +437,12 @@ async fn a_node_that_has_no_state_of_its_new_group_can_enter_a_rival_of_it() {
     let node = cluster.node(1);
     let first = [GlobalGroup::default()];
     for id in [5, 6] {
-        let group =
-            GlobalGroup::replacing(GroupId::Global(GlobalGroupId::later(id)), &first, NodeId(2));
+        let group = GlobalGroup::replacing(
+            GroupId::Global(GlobalGroupId::later(id)),
+            &first,
+            NodeId(2),
+            node.now_ms(),
+        );
         node.membership.groups.enter_global_group(&group).await.unwrap();
         assert_eq!(node.context.hosting.global().unwrap().id(), group.id());
     }
@@ -455,7 +459,7 @@ async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other
             .node(node)
             .membership
             .groups
-            .enter_global_group(&GlobalGroup::replacing(id, &first, NodeId(founder)))
+            .enter_global_group(&GlobalGroup::replacing(id, &first, NodeId(founder), 0))
             .await
             .unwrap();
     }
@@ -467,4 +471,32 @@ async fn a_rival_is_replaced_although_a_node_of_its_region_has_entered_the_other
     })
     .await;
     fleet.stop().await;
+}
+
+/// Regions ignore a global state whose revision is lower than one that they have seen.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_is_bootstrapped_after_its_successor_has_lower_revisions() {
+    let cluster = Cluster::start(2).await;
+    let replacing = |old: &GlobalGroup, founder: u64| {
+        let id = GroupId::Global(GlobalGroupId::later(founder));
+        GlobalGroup::replacing(
+            id,
+            std::slice::from_ref(old),
+            NodeId(founder),
+            cluster.node(1).now_ms(),
+        )
+    };
+    let bootstrap = async |node: &Node, group: &GlobalGroup| {
+        node.context.options.switch.set(true);
+        node.membership.groups.enter_global_group(group).await.unwrap();
+        let state = || node.context.control.global_state();
+        eventually("the group has begun", async || !state().is_predecessor()).await;
+        state().revision()
+    };
+    let delayed = replacing(&GlobalGroup::default(), 1);
+    let successor = replacing(&delayed, 2);
+
+    let successor_revision = bootstrap(cluster.node(2), &successor).await;
+    assert!(bootstrap(cluster.node(1), &delayed).await < successor_revision);
+    cluster.stop().await;
 }
