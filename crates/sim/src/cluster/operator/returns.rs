@@ -242,6 +242,8 @@ async fn run_counter(
                  more than {LAG_MAX:?} before the previous increment"
             ));
         }
+        // Increments that were lost within the lag are not lost again while the counter repeats their values.
+        history.retain(|(_, older)| *older < value);
         history.push((rt::now(), value));
         world.journal.count(Event::ReturnChecked);
     }
