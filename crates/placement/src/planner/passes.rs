@@ -9,6 +9,7 @@
 
 use crate::planner::steps::step_here;
 use crate::planner::{confirm, floor};
+use crate::sleep::remote_wakes::wake_everywhere;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -290,24 +291,9 @@ async fn plan_region(
 /// Wakes the remaining replicas of the sleeping groups that need a new replica but have lost their leader, so that they
 /// elect one. No node reports such a group otherwise. Returns whether there is such a group.
 async fn wake_leaderless(node: &NodeContext, view: &View<'_>) -> bool {
-    let mut asked: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
-    for partition in leaderless_partitions_to_repair(view) {
-        for holder in partition.replicas.nodes() {
-            asked.entry(holder).or_default().push(GroupId::Partition(partition.id).to_u64());
-        }
-    }
-    let has_leaderless = !asked.is_empty();
-    let asked = asked.into_iter().map(|(holder, groups)| async move {
-        if holder == node.id() {
-            groups.into_iter().for_each(|group| node.request_wake(group));
-            return;
-        }
-        let message = Bytes::from(encode(&ControlRequest::Wake { groups }));
-        // A node that is unreachable, or runs release 0.1.0, has nothing to wake.
-        let _ = node.peers.call(holder, Kind::Control, message, STEP_TIMEOUT).await;
-    });
-    join_all(asked).await;
-    has_leaderless
+    let leaderless = Vec::from_iter(leaderless_partitions_to_repair(view));
+    wake_everywhere(node, &leaderless).await;
+    !leaderless.is_empty()
 }
 
 /// True if every member has registered. Initial members belong to the group before they register,

@@ -20,6 +20,7 @@
 
 mod duties;
 mod freezes;
+pub(crate) mod remote_wakes;
 
 pub use duties::{Duties, watch_due};
 
@@ -101,6 +102,7 @@ pub async fn put_to_sleep(replicas: Arc<LocalReplicas>) {
         biased;
         () = scan(&replicas, expedited) => {}
         never = freezes::run(&replicas, sender) => never,
+        never = remote_wakes::wake_groups_of_empty_voters(&replicas.node) => never,
     }
 }
 

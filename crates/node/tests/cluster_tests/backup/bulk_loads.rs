@@ -6,7 +6,10 @@ use crate::cluster_tests::backup::vaults::fill;
 use crate::cluster_tests::cancellation::tables::indexed_definition;
 use crate::cluster_tests::harness::faulty_store::{Fault, FaultyStore};
 use crate::cluster_tests::harness::region::Region;
-use crate::cluster_tests::harness::testing::{answered, awake, eventually, set_recovery};
+use crate::cluster_tests::harness::testing::{
+    answered, awake, definition, eventually, set_recovery,
+};
+use futures_util::future::join_all;
 use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::health::replicas::lacks_leader;
@@ -83,6 +86,60 @@ async fn a_quorum_loads_without_the_log_and_an_absent_voter_gets_a_snapshot() {
     eventually("it has the items", async || states(late, "copy").await == expected).await;
     store.set(Fault::None);
     drop(node);
+    region.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_absent_voter_gets_its_snapshot_although_the_others_have_restarted() {
+    let (mut region, store, _, source) = archived().await;
+    store.set(Fault::Refuses);
+    let node = Arc::clone(region.node(1));
+    let ranges = node.archive.ranges_for_restore(&definition(), &source).await;
+    let create = async || {
+        let origin = TableOrigin::Restore(Box::new(source.clone()), Vec::new(), ranges.clone());
+        node.context.place_and_create_table("copy", definition(), origin).await
+    };
+    answered(create).await.unwrap();
+    region.stop_node(3).await;
+    store.set(Fault::None);
+    is_active(&node, "copy").await;
+    let partitions = node.table("copy").unwrap().partitions.clone();
+    drop(node);
+
+    // A replica that has purged its whole log sleeps after a restart. An election can append to the log meanwhile.
+    eventually("the others restart asleep", async || {
+        let mut groups = Vec::new();
+        for id in [1, 2] {
+            is_active(region.node(id), "copy").await;
+            for partition in &partitions {
+                let hosted = awake(region.node(id), *partition).await;
+                eventually("it has the load", async || !hosted.may_lack_initial_load()).await;
+                groups.push(hosted.group.clone());
+            }
+        }
+        join_all(groups.iter().map(|it| it.persist_and_purge(it.status().last.unwrap()))).await;
+        // Otherwise a stopping node would transfer its leaderships.
+        join_all(groups.iter().map(|it| it.shutdown())).await;
+        drop(groups);
+        region.stop_nodes().await;
+        region.start_node(1).await;
+        region.start_node(2).await;
+        region.is_ready().await;
+        let are_asleep = |id: u64| {
+            let hosting = &region.node(id).context.hosting;
+            partitions.iter().all(|it| hosting.sleeping_partition(*it).is_some())
+        };
+        are_asleep(1) && are_asleep(2)
+    })
+    .await;
+
+    region.start_node(3).await;
+    let late = &region.node(3).context.hosting;
+    let has_state = |id| late.partition(id).is_some_and(|it| it.group.has_entries());
+    eventually("it has every partition", async || {
+        partitions.iter().all(|id| has_state(*id) || late.sleeping_partition(*id).is_some())
+    })
+    .await;
     region.stop().await;
 }
 
