@@ -220,6 +220,7 @@ async fn run_counter(
     let key = format!("c{}", world.next_number());
     let mut client = Client::new(world, Route::Router);
     let mut history: Vec<(rt::Instant, u64)> = Vec::new();
+    let mut has_decreased = false;
     while !is_over.load(Relaxed) {
         rt::sleep(client.random.millis(50, 250)).await;
         // Two routers on different sides of a partition may serve different regions.
@@ -242,8 +243,12 @@ async fn run_counter(
                  more than {LAG_MAX:?} before the previous increment"
             ));
         }
-        // Increments that were lost within the lag are not lost again while the counter repeats their values.
-        history.retain(|(_, older)| *older < value);
+        // The increments that the failover has lost within the lag are not lost again while the counter repeats their
+        // values. Later decreases forget nothing, or a router that alternates with a stale region would pass.
+        if !has_decreased && history.last().is_some_and(|(_, previous)| value <= *previous) {
+            history.retain(|(_, older)| *older < value);
+            has_decreased = true;
+        }
         history.push((rt::now(), value));
         world.journal.count(Event::ReturnChecked);
     }
