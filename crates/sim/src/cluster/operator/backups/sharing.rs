@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 const SHARED: &str = "shared";
 const STEPS: usize = 8;
+/// How many daily collections may be needed for one to succeed. Each change of the clocks can come with a fault.
+const COLLECTIONS_MAX: usize = 8;
 /// Long enough for a new base backup and a new data key.
 const MONTH_HOURS: u64 = 31 * 24;
 
@@ -83,8 +85,18 @@ pub async fn run(world: &Arc<World>) {
     if state.is_some_and(|state| {
         state.all_backups().values().all(|backup| backup.table != backup_operator.id)
     }) {
-        let remaining_objects =
-            backup_operator.objects(&world.store, "tables", backup_operator.id.0);
+        let id = backup_operator.id.0;
+        // A deletion that has failed leaves its marker to the daily collection.
+        for _ in 0..COLLECTIONS_MAX {
+            let objects = backup_operator.objects(&world.store, "tables", id);
+            if objects.is_empty() || !objects.iter().all(|it| it.as_ref().contains("/deleting/")) {
+                break;
+            }
+            hours += 50;
+            backup_operator.set_clocks(hours).await;
+            backup_operator.operator.pause(10_000, 12_000).await;
+        }
+        let remaining_objects = backup_operator.objects(&world.store, "tables", id);
         if !remaining_objects.is_empty() {
             world
                 .journal
