@@ -1,5 +1,6 @@
 //! What an operator asks a recovery for.
 
+use meridian_admin::tool_tables::is_application_table;
 use meridian_control::region::ArchiveOwner;
 use std::collections::BTreeMap;
 
@@ -71,6 +72,12 @@ impl Request {
     pub(crate) fn selects(&self, table: &str) -> bool {
         (self.tables.is_empty() || self.names(table))
             && self.excluded.iter().all(|name| name != table)
+    }
+
+    /// Whether the recovery is incomplete without this table. Drills and the monitor recreate their own tables.
+    pub(crate) fn requires(&self, table: &str) -> bool {
+        let is_named = self.names(table) || self.choice(table).is_some();
+        self.selects(table) && (is_application_table(table) || is_named)
     }
 
     /// The lost region that the operator has chosen for an ambiguous table name.

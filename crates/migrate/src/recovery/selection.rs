@@ -199,7 +199,7 @@ impl<'a> Table<'a> {
 
 #[derive(Debug, Default)]
 pub(crate) struct Selection<'a> {
-    /// The tables with a unique name. Some may have no copy.
+    /// The tables with a unique name. Those that the request requires may have no copy.
     pub tables: Vec<Table<'a>>,
     /// Each entry has the tables that share a name.
     pub ambiguous: Vec<Vec<Table<'a>>>,
@@ -246,7 +246,10 @@ pub(crate) fn select<'a>(
 
     let mut elsewhere = Vec::new();
     let mut wanted_by_name: BTreeMap<&str, Vec<Table>> = BTreeMap::new();
-    for table in tables.into_iter().filter(|it| request.selects(it.name)) {
+    let is_wanted = |table: &Table| {
+        request.requires(table.name) || request.selects(table.name) && !table.copies.is_empty()
+    };
+    for table in tables.into_iter().filter(is_wanted) {
         if table.is_in_scope(lost, request) {
             wanted_by_name.entry(table.name).or_default().push(table);
         } else {

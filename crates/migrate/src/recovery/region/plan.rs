@@ -206,7 +206,10 @@ impl<'a> Planner<'_, 'a> {
         }
         match found {
             Ok(entry) => self.add(table.name, entry, table.global),
-            Err(reason) => self.plan.skip_needed(table.name, reason),
+            Err(reason) if self.request.requires(table.name) => {
+                self.plan.skip_needed(table.name, reason)
+            }
+            Err(reason) => self.plan.skip(table.name, reason),
         }
         let vault = self.request.vault.as_deref();
         if let Some(reason) = vault.and_then(|vault| table.divergence_message(vault)) {
@@ -360,7 +363,7 @@ impl<'a> Planner<'_, 'a> {
 
     fn skip_uncopied(&mut self) {
         for name in &self.source.uncopied {
-            if self.request.selects(name) && !self.plan.mentions(name) {
+            if self.request.requires(name) && !self.plan.mentions(name) {
                 let reason = format!(
                     "it existed at that time, but the vault has no copy that early; choose a later time, or give \
                      --exclude {name}"
@@ -379,7 +382,8 @@ impl<'a> Planner<'_, 'a> {
                 && let Some(reason) = self.backups_hint(name)
             {
                 let table = name.to_owned();
-                self.plan.skipped.push(Skipped { table, reason, is_needed: !is_described });
+                let is_needed = !is_described && self.request.requires(name);
+                self.plan.skipped.push(Skipped { table, reason, is_needed });
             }
         }
         for table in &self.selection.elsewhere {

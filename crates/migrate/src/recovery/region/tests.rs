@@ -121,6 +121,22 @@ fn a_description_tells_a_quiet_table_from_a_deleted_one() {
 }
 
 #[test]
+fn the_table_of_the_monitor_is_needed_only_if_it_is_named() {
+    let orders = history(1, "orders", 100_000);
+    let all = [archived("r", &[(1, "orders"), (2, "meridian-monitor")])];
+    let restored = "orders from r/1 at 100000";
+    assert_eq!(decide(std::slice::from_ref(&orders), &all, &everything()), [restored]);
+    let named =
+        decide(std::slice::from_ref(&orders), &all, &request(&["meridian-monitor"], None, &[]));
+    assert!(named[0].starts_with("--table meridian-monitor: "), "{named:?}");
+
+    let empty = Archived { latest_ms: None, ..history(2, "meridian-monitor", 0) };
+    let left = [restored, "left meridian-monitor"];
+    assert_eq!(decide(&[orders.clone(), empty], &all, &everything()), left);
+    assert_eq!(decide(&[orders, backup(1, "meridian-monitor", 10)], &[], &everything()), left);
+}
+
+#[test]
 fn without_a_description_a_history_that_ends_early_fails_the_recovery() {
     let entries = [
         history(1, "music", 100_000),

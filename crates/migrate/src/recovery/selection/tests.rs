@@ -109,6 +109,19 @@ fn a_deleted_table_is_listed_and_its_successor_does_not_get_its_copy() {
 }
 
 #[test]
+fn the_tables_of_drills_and_the_monitor_need_no_copy() {
+    let all = [described(
+        "a",
+        &[(1, "drill-3565a1fbf18bcfb2"), (2, "meridian-monitor"), (3, "drill-bits")],
+    )];
+    assert_eq!(decide(&[], &all, None), ["drill-bits from nothing"]);
+    assert_eq!(
+        decide(&[copy("a", 1, 2, "meridian-monitor", 20)], &all, None),
+        ["drill-bits from nothing", "meridian-monitor from a/1"]
+    );
+}
+
+#[test]
 fn a_table_that_is_newer_than_the_description_is_not_taken_for_deleted() {
     let copies = [copy("a", 10, 1, "new", 30), copy("b", 1, 2, "elsewhere", 30)];
     assert_eq!(
