@@ -29,11 +29,11 @@ use std::time::Duration;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum items deleted in one pass. If more are due, the next pass follows immediately.
+/// Maximum items deleted in one pass. The evaluator also limits their bytes.
 const DUE_MAX: usize = 256;
 /// Items scanned in one step of a sweep.
 const SWEEP_MAX: usize = 512;
-/// Interval between the steps of a sweep.
+/// Interval between the steps of a sweep, and after a pass that may have left items due.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// A partition does not sleep if its next item is due sooner than this, because it would scan all
 /// its items every time it wakes.
@@ -194,7 +194,8 @@ impl Expiry {
                 )
                 .await
             {
-                Ok(_) | Err(Refused::Moving(_)) => {}
+                Ok(true) => interval = SWEEP_INTERVAL,
+                Ok(false) | Err(Refused::Moving(_)) => {}
                 Err(refused) => return Err(refused.to_string()),
             }
         }

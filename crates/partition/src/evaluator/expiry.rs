@@ -7,6 +7,7 @@
 //!
 //! - A write updates the expiry index in the same command.
 //! - An item is deleted only at or after the time in its TTL attribute.
+//! - One call of [`Evaluator::expire`] reads, and adds to the batch, at most [`EXPIRED_BYTES_MAX`] and one more item.
 //!
 //! Tested by `evaluator/tests/expiry.rs`.
 
@@ -23,6 +24,9 @@ use std::ops::Bound;
 /// An item whose expiry time is older than this is not deleted, because the attribute is probably not a timestamp (AWS:
 /// five years).
 const PAST_MAX_S: u64 = 5 * 365 * 24 * 3600;
+/// The item bytes after which one pass ends. With a stream or an index, each deletion carries its old image into the
+/// Raft entry.
+const EXPIRED_BYTES_MAX: usize = 1 << 20;
 
 /// An item's expiry time before and after a write, in seconds since the epoch.
 pub(super) type ExpiryMove = (Option<u64>, Option<u64>);
@@ -179,7 +183,7 @@ impl Evaluator {
     }
 
     /// Deletes those of the items that have expired, and corrects the stored expiry entries of the
-    /// others. Returns `None` if there is nothing to do.
+    /// others. Large items end the pass early, and the remaining ones stay due. Returns `None` if there is nothing to do.
     pub fn expire(
         &mut self,
         due: Vec<ExpiryEntry>,
@@ -187,7 +191,11 @@ impl Evaluator {
     ) -> Result<Option<Sequence>, PartitionError> {
         let now_s = now_ms / 1000;
         let mut sequence = None;
+        let mut read_bytes = 0;
         for (scheduled_s, key) in due {
+            if read_bytes >= EXPIRED_BYTES_MAX {
+                break;
+            }
             let is_blocked = self.marks.freeze.is_some() || self.transactions.has_intent(&key);
             if is_blocked
                 || self.refusal_for_key::<()>(&key).is_some()
@@ -197,6 +205,7 @@ impl Evaluator {
             }
             let (state, _) = self.latest_state(&key)?;
             let image = state.as_ref().and_then(|state| state.image.as_ref());
+            read_bytes += image.map_or(0, Image::len);
             let item = image.map(|image| decode_image(image)).transpose();
             let item = item.map_err(PartitionError::corrupt("item"))?;
             let (attribute_s, _) = self.expiry_move(item.as_ref(), None);

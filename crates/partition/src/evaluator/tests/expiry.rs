@@ -146,3 +146,21 @@ fn the_setting_in_the_marks_overrides_an_older_definition() {
     assert_eq!(kept(&leader).len(), 1);
     assert_eq!(leader.replica.marks().time_to_live, setting(8, Some("dies"), false));
 }
+
+#[test]
+fn large_items_expire_in_batches_of_bounded_size() {
+    let mut leader = leader();
+    leader.evaluator.start_consumer(Consumer::Stream);
+    leader.flush();
+    for n in 0..12 {
+        leader.done(&put(n, &"x".repeat(390_000)));
+        leader.done(&at(n, NOW_S - 1));
+    }
+    for remaining in [9, 6, 3, 0] {
+        let due = kept(&leader);
+        leader.evaluator.expire(due, leader.now_ms).unwrap();
+        assert!((1_100_000..1_300_000).contains(&leader.evaluator.open_bytes()));
+        leader.flush();
+        assert_eq!(leader.replica.header().items, remaining);
+    }
+}
