@@ -1,5 +1,6 @@
 //! Verifies that a certificate is signed by an authority and currently valid for a purpose.
 
+use rustls::NamedGroup;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage};
@@ -38,5 +39,18 @@ pub(super) fn verify(
     reason = "ring has no post-quantum key exchange, but aws-lc would add minutes to the build"
 )]
 pub fn provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    let mut provider = rustls::crypto::ring::default_provider();
+    // A client sends a key share only for the first group. With P-384, a handshake costs 2.5 times as much.
+    provider.kx_groups.sort_by_key(|group| group.name() != NamedGroup::X25519);
+    provider
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cheapest_key_exchange_is_offered_first() {
+        assert_eq!(provider().kx_groups[0].name(), NamedGroup::X25519);
+    }
 }
