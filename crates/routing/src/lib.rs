@@ -9,6 +9,7 @@
 //! | the region that serves a table which another region lacks | [`homes`] |
 //! | the next region after a refusal by an RPO limit or for lack of a quorum | [`resending`] |
 //! | whether a node serves or forwards a request | [`node_route`] |
+//! | when a request may begin, and which ones are throttled | [`admission`] |
 //!
 //! A router identifies a region by its index in the router's configuration.
 //!
@@ -19,6 +20,7 @@
 //!
 //! Tested beside the code, and by the properties in `property_tests.rs`.
 
+pub mod admission;
 pub mod fencing;
 pub mod forwarding;
 pub mod homes;
