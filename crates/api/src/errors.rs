@@ -194,14 +194,16 @@ pub fn backend_error(error: BackendError) -> ApiError {
                 .to_owned(),
             Vec::new(),
         ),
-        BackendError::Overloaded => ApiError::Throttling(
-            "The database has more requests than it can serve. Nothing was applied: try again with backoff."
-                .to_owned(),
-            Vec::new(),
-        ),
+        BackendError::Overloaded => overloaded_error(),
         BackendError::Exceeded(limit) => throughput_exceeded_error(&limit),
         BackendError::ResourceNotFound => resource_not_found_error(),
     }
+}
+
+/// The refusal of a request for which a node or a router has no capacity.
+pub fn overloaded_error() -> ApiError {
+    let message = "The database has more requests than it can serve. Nothing was applied: try again with backoff.";
+    ApiError::Throttling(message.to_owned(), Vec::new())
 }
 
 /// The error for an exceeded throughput limit.

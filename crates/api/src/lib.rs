@@ -35,7 +35,7 @@ pub use access::{BulkAccess, Sender, check_bulk_put, check_rewind, check_scan};
 pub use backend::{
     Backend, BackendError, ChangeError, Consistency, Exceeded, ReplicaChange, Size, TableSize,
 };
-pub use errors::RequestError;
+pub use errors::{RequestError, overloaded_error};
 pub use request::context::RequestContext;
 pub use request::dispatch::{handle, handle_with_tokens};
 pub use request::subjects::{named_tables, replica_regions};

@@ -1,6 +1,6 @@
 //! Where a request spends its time, and the trace to which it belongs.
 //!
-//! Timings and traces affect no operation, so they are kept in task-local scopes. A request consists of *parts*, each a
+//! An operation never reads its timings or its trace, so they are kept in task-local scopes. A request consists of *parts*, each a
 //! call to one partition. Parts may be concurrent, so the request keeps only its slowest one.
 //!
 //! Tested below, and by `tests/operations/node/test_diagnosis.py`.
@@ -58,8 +58,19 @@ pub struct Part {
     pub phases: Phases,
 }
 
+/// How far a request has come in the admission of the node that received it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Stage {
+    #[default]
+    Received,
+    /// It waits, and no part of it has been admitted, so it has had no effect.
+    Queued,
+    Admitted,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RequestTiming {
+    pub stage: Stage,
     /// The first table whose items the request accessed.
     pub table: Option<TableId>,
     pub is_write: bool,
@@ -89,6 +100,8 @@ pub struct FinishedRequest<'a> {
     pub took: Duration,
     /// Whether the request belongs in the slow-request log.
     pub is_slow: bool,
+    /// Whether its router has recently throttled other requests for this node.
+    pub is_router_throttling: bool,
     pub timing: &'a RequestTiming,
 }
 
@@ -121,6 +134,10 @@ pub fn record_part(part: Part) {
             timing.slowest = Some(part);
         }
     });
+}
+
+pub fn current_stage() -> Stage {
+    REQUEST.try_with(|timing| timing.get().stage).unwrap_or_default()
 }
 
 pub fn current_trace() -> Option<TraceContext> {

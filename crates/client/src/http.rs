@@ -13,6 +13,7 @@
 //!
 //! Tested by `http/tests.rs` against sockets that respond, close the connection, or accept no connection.
 
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
@@ -44,11 +45,11 @@ pub const NODE_HEADER: &str = "x-meridian-node";
 /// The largest response that is read. DynamoDB's pages end at 1 MB, and its batch reads at 16 MB.
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The most idle connections in a pool.
-const IDLE_CONNECTIONS_MAX: usize = 1024;
+const IDLE_CONNECTIONS_MAX: usize = 2048;
 /// A connection that was idle for longer is not used again: the peer may be closing it.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// A connection that has been idle for longer is about to expire, and does not count as spare.
-const SPARE_IDLE_MAX: Duration = Duration::from_secs(50);
+/// A connection that has been idle for longer will expire unless it is renewed, and does not count as spare.
+const SPARE_IDLE_MAX: Duration = Duration::from_secs(30);
 /// How long the response to an abandoned request is awaited, so that its connection can be reused.
 const ABANDONED_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most abandoned requests per endpoint whose responses are awaited. The connections of any others are closed.
@@ -64,7 +65,8 @@ const EXTERNAL_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why a request has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum NoResponse {
-    /// No byte of the request was written. The kind is `WouldBlock` if too many other requests were connecting.
+    /// No byte of the request was written. The kind is `WouldBlock` if too many other requests were connecting, and
+    /// `Interrupted` if the caller withdrew the request.
     #[error("not sent: {0}")]
     NotSent(io::Error),
     /// The request may have been received. The kind is `TimedOut` if no response arrived in time.
@@ -165,7 +167,7 @@ pub struct Endpoint {
 #[derive(Default)]
 struct Pool {
     /// Each connection with the time at which it became idle, oldest first.
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    idle: Mutex<VecDeque<(Connection, Instant)>>,
     /// Notified when a connection becomes idle.
     freed: Notify,
     /// See [`Endpoint::with_connection_age_max`].
@@ -258,7 +260,7 @@ impl Endpoint {
             Connection::over(stream).await
         };
         let may_be_sent = AtomicBool::new(false);
-        match timeout(time, self.call_over(connect, request, &may_be_sent, None)).await {
+        match timeout(time, self.call_over(connect, request, |_| true, &may_be_sent, None)).await {
             Ok(Ok(response)) => {
                 let checked = self.route.as_ref().map(|it| it.check(response.status().as_u16()));
                 checked.transpose().map(|_| response).map_err(NoResponse::Unknown)
@@ -274,10 +276,13 @@ impl Endpoint {
     /// Sends one request over an idle connection, or over the one that `connect` opens, and reads the whole response.
     /// There is no timeout. A caller that drops the future learns from `may_be_sent` whether the server may have
     /// received the request.
+    ///
+    /// `confirm` is called once a connection is ready. It completes the headers, or returns false to withdraw the request.
     pub async fn call_over(
         &self,
         connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
         mut request: Request<Full<Bytes>>,
+        mut confirm: impl FnMut(&mut HeaderMap) -> bool,
         may_be_sent: &AtomicBool,
         progress: Option<&Progress>,
     ) -> Result<Response<Bytes>, NoResponse> {
@@ -287,6 +292,9 @@ impl Endpoint {
             if let Some(connection) = self.pool.take() {
                 // Release the permit, so that another request can connect meanwhile.
                 connect_permit = None;
+                if !confirm(request.headers_mut()) {
+                    return Err(self.withdraw(connection));
+                }
                 match self.exchange(connection, request, may_be_sent, progress).await {
                     Ok(result) => return result,
                     Err(unsent) => request = unsent,
@@ -314,11 +322,19 @@ impl Endpoint {
         let connection =
             receiver.await.unwrap_or_else(|_| Err(io::Error::other("connecting ended")));
         let connection = connection.map_err(NoResponse::NotSent)?;
+        if !confirm(request.headers_mut()) {
+            return Err(self.withdraw(connection));
+        }
         self.exchange(connection, request, may_be_sent, progress).await.unwrap_or_else(|_unsent| {
             Err(NoResponse::NotSent(io::Error::other(
                 "the connection was closed before the request was sent",
             )))
         })
+    }
+
+    fn withdraw(&self, unused: Connection) -> NoResponse {
+        self.pool.put(unused);
+        NoResponse::NotSent(ErrorKind::Interrupted.into())
     }
 
     #[expect(clippy::result_large_err, reason = "the response is as large as the request")]
@@ -347,6 +363,15 @@ impl Endpoint {
             !connection.sender.is_closed() && since.elapsed() <= IDLE_MAX
         });
         idle.iter().filter(|(_, since)| since.elapsed() <= SPARE_IDLE_MAX).count()
+    }
+
+    /// Makes the oldest idle connection a spare one again, by sending `request` over it, which costs far less than a
+    /// handshake. Returns false if no connection needed that, or if it has failed.
+    pub async fn renew_connection(&self, request: Request<Full<Bytes>>) -> bool {
+        let aging = self.pool.idle().pop_front_if(|(_, since)| since.elapsed() > SPARE_IDLE_MAX);
+        let Some((connection, _)) = aging else { return false };
+        let renewal = exchange(Arc::clone(&self.pool), connection, request, None);
+        matches!(timeout(CONNECT_TIMEOUT, renewal).await, Ok(Ok(Ok(_))))
     }
 
     /// Adds a connection for later requests.
@@ -427,7 +452,7 @@ impl Drop for Exchange<'_> {
 }
 
 impl Pool {
-    fn idle(&self) -> MutexGuard<'_, Vec<(Connection, Instant)>> {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<(Connection, Instant)>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -437,7 +462,7 @@ impl Pool {
 
     fn take(&self) -> Option<Connection> {
         let mut idle = self.idle();
-        while let Some((connection, since)) = idle.pop() {
+        while let Some((connection, since)) = idle.pop_back() {
             if since.elapsed() > IDLE_MAX {
                 // The remaining connections are even older.
                 idle.clear();
@@ -454,7 +479,7 @@ impl Pool {
     fn put(&self, connection: Connection) {
         let mut idle = self.idle();
         if !connection.sender.is_closed() && idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push((connection, Instant::now()));
+            idle.push_back((connection, Instant::now()));
             self.freed.notify_one();
         }
     }

@@ -95,6 +95,7 @@ impl Monitor {
                 .map(|(id, time)| (id.0, millis(time)))
                 .collect(),
             is_short_of_disk: node.disk_space.is_short(),
+            is_throttling: node.hosting.admission.is_throttling(),
             has_spare_space: spare_bytes.is_none_or(|it| it >= node.options.disk_free_bytes_min),
             nodes: members.count,
         };

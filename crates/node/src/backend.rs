@@ -605,6 +605,9 @@ impl Backend for Node {
 
     fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {
         self.recent_requests.record(&self.context, request);
+        if request.is_router_throttling {
+            self.context.hosting.admission.record_throttling();
+        }
         let Some(span) = span else { return };
         let timing = request.timing;
         span.with_text("db.collection.name", timing.table.map(|id| self.context.table_name(id)))

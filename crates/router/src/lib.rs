@@ -47,7 +47,7 @@ use meridian_transport::Switch;
 use nodes::ejection::RegionPath;
 use nodes::leaders::Leaders;
 use nodes::node::Node;
-use nodes::{slow_nodes, standby};
+use nodes::{slow_nodes, warm_connections};
 use requests::{forward, table_routes};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -110,7 +110,7 @@ struct Shared {
     node_recovered: watch::Sender<u64>,
     /// When a node last asked this router to hold a request.
     last_held: watch::Sender<Option<Instant>>,
-    /// The number of requests that have been assigned to a node, which rotates the choice among the nodes.
+    /// Rotates the choice among the nodes.
     request_count: AtomicUsize,
     traffic: traffic::Traffic,
     /// Whether a node has said that the cluster records its outages.
@@ -488,7 +488,7 @@ impl Router {
         for task in shared.tasks() {
             tasks.spawn(task);
         }
-        tasks.spawn(standby::keep_warm(shared.clone()));
+        tasks.spawn(warm_connections::keep_warm(shared.clone()));
         Ok(Router {
             shared,
             clients,

@@ -5,6 +5,7 @@ mod fast_failover;
 mod handover;
 mod leaders;
 mod long_reads;
+mod overload;
 mod owners;
 mod regional;
 mod resend;
@@ -52,6 +53,10 @@ struct Script {
     request_gate: tokio::sync::Mutex<()>,
     probe_delay_ms: AtomicU64,
     request_delay_ms: AtomicU64,
+    /// Reports that its requests spent all their time in a queue.
+    reports_queueing: std::sync::atomic::AtomicBool,
+    /// Whether a request has said that the router is throttling.
+    saw_throttling: std::sync::atomic::AtomicBool,
     /// Refuses its next request as expired.
     expires: std::sync::atomic::AtomicBool,
     /// The expiry of the last request, on a clock that every probe reads as zero.
@@ -167,6 +172,11 @@ impl HttpHandler for Script {
         }
         let mut response = text(StatusCode::OK, self.name.clone());
         response.headers_mut().insert("x-amz-crc32", 7.into());
+        if self.reports_queueing.load(Ordering::SeqCst) {
+            response.headers_mut().insert(&meridian_server::http::WORK, 0.into());
+        }
+        let is_throttling = request.headers().contains_key(&meridian_server::http::THROTTLING);
+        self.saw_throttling.fetch_or(is_throttling, Ordering::SeqCst);
         if let Some(hint) = &*self.leader.lock().unwrap()
             && request.headers().contains_key(&meridian_server::http::LEADER)
         {
@@ -461,8 +471,12 @@ async fn nodes_that_come_and_go_are_followed() {
 }
 
 #[tokio::test]
-async fn a_health_check_with_options_reports_the_health_on_both_listeners() {
-    let mut world = World::start(tolerate_pauses).await;
+async fn both_listeners_stay_ready_for_one_hold_after_the_last_node() {
+    let mut world = World::start(|config| {
+        tolerate_pauses(config);
+        config.request_timeout = Duration::from_secs(8);
+    })
+    .await;
     let listeners = [world.router.local(), world.router.local_admin()];
     let check = async |listener: SocketAddr| {
         let request = Request::options("/health/ready").body(Full::default()).unwrap();
@@ -473,6 +487,10 @@ async fn a_health_check_with_options_reports_the_health_on_both_listeners() {
     }
     world.nodes.clear();
     world.until(|s| s["nodes"].as_array().unwrap().iter().all(|n| n["healthy"] == false)).await;
+    for listener in listeners {
+        assert_eq!(check(listener).await, StatusCode::OK);
+    }
+    world.until(|_| world.router.shared.readiness().is_err()).await;
     for listener in listeners {
         assert_eq!(check(listener).await, StatusCode::SERVICE_UNAVAILABLE);
     }

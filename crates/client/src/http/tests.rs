@@ -33,7 +33,7 @@ async fn call(
     endpoint: &Endpoint,
     connect: impl Future<Output = io::Result<Connection>> + Send + 'static,
 ) -> Result<Response<Bytes>, NoResponse> {
-    endpoint.call_over(connect, Request::default(), &AtomicBool::new(false), None).await
+    endpoint.call_over(connect, Request::default(), |_| true, &AtomicBool::new(false), None).await
 }
 
 #[tokio::test]
@@ -170,6 +170,32 @@ async fn a_request_that_was_given_up_costs_no_connection() {
     go.send(()).unwrap();
     timeout(TIME, endpoint.pool.freed.notified()).await.unwrap();
     assert_eq!(endpoint.call(Request::default(), TIME).await.unwrap().body(), "{}");
+}
+
+#[tokio::test]
+async fn a_withdrawn_request_is_not_sent_and_keeps_its_connection() {
+    let endpoint = curt().await;
+    let stream = TcpStream::connect(endpoint.address()).await.unwrap();
+    let may_be_sent = AtomicBool::new(false);
+    let connect = Connection::over(stream);
+    let result = endpoint.call_over(connect, Request::default(), |_| false, &may_be_sent, None);
+    let Err(NoResponse::NotSent(error)) = result.await else { panic!("it was sent") };
+    assert_eq!(error.kind(), ErrorKind::Interrupted);
+    let response = call(&endpoint, async { panic!("a second connection") }).await;
+    assert_eq!(response.unwrap().body(), "{}");
+}
+
+#[tokio::test]
+async fn only_an_aging_connection_is_renewed() {
+    let endpoint = curt().await;
+    let stream = TcpStream::connect(endpoint.address()).await.unwrap();
+    endpoint.add_connection(Connection::over(stream).await.unwrap());
+    assert!(!endpoint.renew_connection(Request::default()).await);
+    tokio::time::pause();
+    tokio::time::advance(SPARE_IDLE_MAX + Duration::from_secs(1)).await;
+    tokio::time::resume();
+    assert_eq!(endpoint.spare_connections(), 0);
+    assert!(endpoint.renew_connection(Request::default()).await);
 }
 
 #[test]

@@ -21,8 +21,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::SystemTime;
 
-/// The ALPN protocols that are offered to clients, in order of preference.
-const ALPN_PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
+/// The only protocol that clients are offered. Over HTTP/2, a timeout keeps the connection, so some SDKs would stay on
+/// a dead router for minutes.
+const ALPN_PROTOCOL: &[u8] = b"http/1.1";
 
 /// The paths of a certificate, its key and the trusted authorities.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -321,7 +322,7 @@ fn build_configs(
         let builder = builder.with_safe_default_protocol_versions()?;
         Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver.clone()))
     };
-    let alpn = || ALPN_PROTOCOLS.map(<[u8]>::to_vec).to_vec();
+    let alpn = || vec![ALPN_PROTOCOL.to_vec()];
     if authorities.is_empty() {
         let mut https = server_config(WebPkiClientVerifier::no_client_auth())?;
         https.alpn_protocols = alpn();

@@ -120,14 +120,6 @@ impl<S> MaybeTls<S> {
         let MaybeTls::Tls(encrypted) = self else { return None };
         Holder::of(encrypted.stream.get_ref().1.peer_certificates()?.first()?)
     }
-
-    /// Whether the handshake negotiated HTTP/2.
-    pub fn speaks_http2(&self) -> bool {
-        match self {
-            MaybeTls::Plain(_) => false,
-            MaybeTls::Tls(encrypted) => encrypted.stream.get_ref().1.alpn_protocol() == Some(b"h2"),
-        }
-    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for MaybeTls<S> {

@@ -40,8 +40,10 @@ impl Requests {
         let mut counters = Requests::default();
         for sample in series(page, "meridian_router_requests_total") {
             counters.all += sample.value;
-            if sample.label("outcome") != Some("answered") {
-                counters.failed += sample.value;
+            match sample.label("outcome") {
+                Some("answered") => {}
+                Some("throttled") => counters.refused += sample.value,
+                _ => counters.failed += sample.value,
             }
         }
         counters

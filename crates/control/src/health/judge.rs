@@ -52,6 +52,8 @@ pub struct Sample {
     /// See [`NodeReport::round_trips_ms`].
     pub round_trips_ms: BTreeMap<u64, u64>,
     pub is_short_of_disk: bool,
+    /// Whether the node, or a router on its behalf, has recently throttled requests for lack of capacity.
+    pub is_throttling: bool,
     /// See [`NodeReport::has_spare_space`].
     pub has_spare_space: bool,
     /// The number of nodes in the region.
@@ -127,7 +129,7 @@ impl Judge {
             sync_ms,
             round_trips_ms: sample.round_trips_ms,
             is_busy,
-            is_overloaded: slowness.is_some() && impairment.is_none(),
+            is_overloaded: (slowness.is_some() || sample.is_throttling) && impairment.is_none(),
             impairment,
             full_ms: sample.is_short_of_disk.then_some(full_ms),
             has_spare_space: sample.has_spare_space,

@@ -183,3 +183,11 @@ fn slow_round_trips_and_a_full_disk_are_timed() {
     assert_eq!(region.run(1_000).each(|report| report.impairment), [Some(slow), None, None]);
     assert_eq!(region.each(|report| report.full_ms), [None, Some(800), None]);
 }
+
+#[test]
+fn throttling_is_overload_and_impairs_no_node() {
+    let mut region = Region::of(3);
+    region.set(&[0], |sample| sample.is_throttling = true);
+    assert_eq!(region.run(20_000).impaired_ms(), None);
+    assert_eq!(region.each(|report| report.is_overloaded), [true, false, false]);
+}

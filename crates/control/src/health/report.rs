@@ -49,7 +49,7 @@ impl Verdict {
 pub enum Condition {
     #[default]
     Healthy,
-    /// A node is slow while it is busy.
+    /// Requests for a node are throttled, or it is slow while it is busy.
     Overloaded,
     /// Some partitions are impaired, but fewer than half or only briefly.
     Damaged,
@@ -113,7 +113,7 @@ pub struct NodeReport {
     pub round_trips_ms: BTreeMap<u64, u64>,
     /// Its disk or processor is under heavy load.
     pub is_busy: bool,
-    /// The node would be impaired if it were not busy.
+    /// Requests for the node are throttled, or it would be impaired if it were not busy.
     pub is_overloaded: bool,
     pub impairment: Option<Impairment>,
     /// For how long the node has been short of disk space.

@@ -3,8 +3,8 @@
 //! Tested by `admission/tests.rs`.
 
 use super::Class;
-use super::fair_queue::{FairQueue, Grant, Waiter};
 use meridian_base::TableId;
+use meridian_routing::admission::{FairQueue, Order, RefusalPace, Ticket, Waiter};
 use meridian_runtime as rt;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -22,14 +22,8 @@ const LINK_BYTES_MAX: u64 = 64 << 20;
 const LINK_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Work counts against the limit for between one and two such periods.
 const LEASE_PERIOD: Duration = Duration::from_millis(125);
-/// Point requests are refused on arrival if this multiple of the limit is waiting, and the oldest has waited for
-/// `STANDING_WAIT`.
-const QUEUE_FACTOR: u64 = 8;
-const STANDING_WAIT: Duration = Duration::from_millis(50);
-/// A core refuses one point request in this interval, because even a refusal takes up to 0.1 ms.
-const REFUSAL_INTERVAL: Duration = Duration::from_millis(2);
-/// A refusal is sent at the latest this long after its request arrived, which is within a router's timeout.
-const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(4);
+/// The point requests that a core refuses in a second without delay, because even a refusal takes up to 0.1 ms.
+const REFUSALS_PER_CORE: u64 = 2_000;
 /// The requests of one table that may wait in a class.
 const WAITERS_MAX: usize = 1 << 16;
 /// Half of the requests that a peer's session serves at once, which leaves room for those without a class.
@@ -46,9 +40,17 @@ pub enum Pressure {
     PointRequestsWait,
 }
 
+/// Admitted work.
+#[derive(Debug, Clone, Copy)]
+pub struct Grant {
+    table: TableId,
+    cost: u64,
+    admitted_at: rt::Instant,
+}
+
 pub enum Entry {
     Admitted(Grant),
-    Queued(oneshot::Receiver<Grant>),
+    Queued(Ticket, oneshot::Receiver<Grant>),
     Refused,
 }
 
@@ -56,7 +58,9 @@ pub struct Lane {
     class: Class,
     cores: u64,
     limit: u64,
-    queue: FairQueue,
+    queue: FairQueue<TableId, oneshot::Sender<Grant>>,
+    /// The queue's times count from this moment.
+    created: rt::Instant,
     /// The cost in flight that began in the current lease period, and in the previous one.
     leased: [u64; 2],
     period_began: rt::Instant,
@@ -64,23 +68,24 @@ pub struct Lane {
     resumes_at: rt::Instant,
     /// When the limit of a link was last reduced.
     reduced_at: rt::Instant,
-    /// When the latest refusal is due.
-    refuses_at: rt::Instant,
+    refusals: RefusalPace,
 }
 
 impl Lane {
     pub fn new(class: Class, cores: u64, now: rt::Instant) -> Lane {
-        let queue = FairQueue::default();
+        let order =
+            if class.is_point() { Order::NewestFirstIfStanding } else { Order::OldestFirst };
         let mut lane = Lane {
             class,
             cores,
             limit: 0,
-            queue,
+            queue: FairQueue::new(order),
+            created: now,
             leased: [0; 2],
             period_began: now,
             resumes_at: now,
             reduced_at: now,
-            refuses_at: now,
+            refusals: RefusalPace::new(REFUSALS_PER_CORE * cores),
         };
         lane.limit = lane.limit_min();
         lane
@@ -126,12 +131,8 @@ impl Lane {
         matches!(self.class, Class::StrongCommit | Class::StrongForward(_))
     }
 
-    fn is_point(&self) -> bool {
-        matches!(self.class, Class::Point | Class::Forwarded)
-    }
-
     pub fn has_waiters(&self) -> bool {
-        self.queue.waiting_tables() > 0
+        self.queue.has_waiters()
     }
 
     fn load(&self) -> u64 {
@@ -156,12 +157,12 @@ impl Lane {
         // Another thread may have begun a period since `now` was read.
         let grant = Grant { table, cost, admitted_at: now.max(self.period_began) };
         self.leased[0] += cost;
-        self.queue.begin(grant);
+        self.queue.begin(table, cost);
         grant
     }
 
     fn end(&mut self, grant: Grant) {
-        self.queue.end(grant);
+        self.queue.end(grant.table, grant.cost);
         if grant.admitted_at >= self.period_began {
             self.leased[0] -= grant.cost;
         } else if grant.admitted_at + LEASE_PERIOD >= self.period_began {
@@ -179,33 +180,27 @@ impl Lane {
         self.renew_lease(now);
         let load = self.load();
         let limit = self.limit(has_clients);
-        let is_paused = !self.is_point() && now < self.resumes_at;
+        let is_paused = !self.class.is_point() && now < self.resumes_at;
         if !self.has_waiters() && !is_paused && (load == 0 || load + cost <= limit) {
             return Entry::Admitted(self.begin(table, cost, now));
         }
-        let share = self.queue.share(table);
-        let (in_flight, waiting_cost) = share.map_or((0, 0), |it| (it.in_flight, it.waiting_cost));
-        // A table that uses less than half of its share does not wait for the busy ones.
-        let is_below_share = 2 * (in_flight + cost) * self.queue.active_tables() <= limit;
-        if (self.is_point() || self.is_link())
-            && waiting_cost == 0
-            && is_below_share
-            && load < 2 * limit
+        if (self.class.is_point() || self.is_link())
+            && self.queue.is_below_share(table, cost, load, limit)
         {
             return Entry::Admitted(self.begin(table, cost, now));
         }
-        let oldest = share.and_then(|it| it.waiting.front());
-        let is_standing = oldest.is_some_and(|it| it.arrived + STANDING_WAIT < now)
-            && waiting_cost * self.queue.waiting_tables() >= QUEUE_FACTOR * limit;
         let waiters_max =
             if self.class == Class::Forwarded { FORWARDED_WAITERS_MAX } else { WAITERS_MAX };
-        let is_full = share.is_some_and(|it| it.waiting.len() >= waiters_max);
-        if self.is_point() && is_standing || self.wait_max().is_some() && is_full {
+        if self.wait_max().is_some() && self.queue.waiters(table) >= waiters_max {
             return Entry::Refused;
         }
         let (turn, granted) = oneshot::channel();
-        self.queue.push(table, Waiter { cost, arrived: now, turn });
-        Entry::Queued(granted)
+        let waiter = Waiter { cost, arrived: now - self.created, is_held: false, turn };
+        Entry::Queued(self.queue.push(table, waiter), granted)
+    }
+
+    pub fn cancel(&mut self, table: TableId, ticket: Ticket) {
+        self.queue.cancel(table, ticket);
     }
 
     pub fn leave(
@@ -242,13 +237,13 @@ impl Lane {
 
     /// Admits waiting work until the limit is reached. The last piece may exceed it, so a large one needs no idle lane.
     pub fn dispatch(&mut self, now: rt::Instant, has_clients: bool) {
-        if !self.has_waiters() || !self.is_point() && now < self.resumes_at {
+        if !self.has_waiters() || !self.class.is_point() && now < self.resumes_at {
             return;
         }
         self.renew_lease(now);
         let limit = self.limit(has_clients);
         while self.load() < limit
-            && let Some((table, waiter)) = self.queue.pop(now)
+            && let Some((table, waiter)) = self.queue.pop(now - self.created)
         {
             let grant = self.begin(table, waiter.cost, now);
             if waiter.turn.send(grant).is_err() {
@@ -257,24 +252,23 @@ impl Lane {
         }
     }
 
-    /// When to send a refusal. Until then its connection cannot send another request, which keeps a flood of
-    /// requests from displacing the admitted ones and Raft.
-    pub fn pace_refusal(&mut self, arrived: rt::Instant, now: rt::Instant) -> rt::Instant {
-        let interval = REFUSAL_INTERVAL / u32::try_from(self.cores).unwrap_or(u32::MAX);
-        self.refuses_at = (self.refuses_at + interval).clamp(now, now + REFUSAL_DELAY_MAX);
-        self.refuses_at.min(arrived + REFUSAL_DELAY_MAX)
+    pub fn refusal_delay(&mut self, now: rt::Instant) -> Duration {
+        self.refusals.delay(now - self.created)
     }
 
     pub fn expire(&mut self, now: rt::Instant) {
+        if self.class.is_point() {
+            self.queue.shed(now - self.created);
+        }
         if let Some(wait_max) = self.wait_max() {
-            self.queue.expire(now, wait_max);
+            self.queue.expire(now - self.created, wait_max);
         }
     }
 
     /// Raises the limit of point requests while they wait although the processor has room, and lowers it otherwise.
     /// Returns whether the limit needs further adjustments.
     pub fn adjust(&mut self, lag: Duration) -> bool {
-        if !self.is_point() || rt::knobs().point_cost_max.is_some() {
+        if !self.class.is_point() || rt::knobs().point_cost_max.is_some() {
             return false;
         }
         let limit = if lag > LAG_MAX {

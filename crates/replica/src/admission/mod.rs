@@ -12,16 +12,15 @@
 //!
 //! Tested by `tests.rs`, and by `tests/operations/node/test_overload.py`.
 
-mod fair_queue;
 mod lane;
 #[cfg(test)]
 mod tests;
 
-use fair_queue::Grant;
-use lane::{Entry, Lane, Pressure};
-use meridian_api::timing;
+use lane::{Entry, Grant, Lane, Pressure};
+use meridian_api::timing::{self, Stage};
 use meridian_base::TableId;
 use meridian_derive::ThreadSafe;
+use meridian_routing::admission::Ticket;
 use meridian_runtime as rt;
 use meridian_runtime::long_work::Priority;
 use std::collections::BTreeMap;
@@ -37,6 +36,8 @@ const ADJUST_INTERVAL: Duration = Duration::from_millis(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long after a point request the lower classes keep capacity free for further point requests.
 const CLIENT_ACTIVITY: Duration = Duration::from_secs(1);
+/// How long after a throttled request the node reports that it is overloaded.
+const THROTTLING_MEMORY: Duration = Duration::from_secs(5);
 /// The items and bytes in a piece of background work while clients are active.
 const SHORT_CHUNK: Chunk = Chunk { items: 128, bytes: 96 << 10 };
 
@@ -60,6 +61,10 @@ pub enum Class {
 }
 
 impl Class {
+    fn is_point(self) -> bool {
+        matches!(self, Class::Point | Class::Forwarded)
+    }
+
     fn label(self) -> &'static str {
         match self {
             Class::Point => "point",
@@ -101,6 +106,7 @@ pub struct Admission {
 struct State {
     lanes: BTreeMap<Class, Lane>,
     last_point_request: Option<rt::Instant>,
+    last_throttled: Option<rt::Instant>,
 }
 
 impl State {
@@ -144,7 +150,7 @@ impl Admission {
         table: TableId,
         cost: u64,
     ) -> Result<Permit<'_>, Overloaded> {
-        self.enter(class, table, cost, matches!(class, Class::Point | Class::Forwarded)).await
+        self.enter(class, table, cost, class.is_point()).await
     }
 
     /// Waits for the turn of a Query or Scan, whose size is not known yet. It holds no permit, because it may have to
@@ -181,9 +187,10 @@ impl Admission {
         let grant = match entry {
             Entry::Admitted(grant) => Some(grant),
             Entry::Refused => None,
-            Entry::Queued(turn) => {
+            Entry::Queued(ticket, turn) => {
+                record_stage(class, Stage::Queued);
                 self.has_waiters.notify_one();
-                let mut waiting = Waiting { admission: self, class, turn };
+                let mut waiting = Waiting { admission: self, class, table, ticket, turn };
                 let grant = (&mut waiting.turn).await.ok();
                 waited = now.elapsed();
                 record_wait(class, waited);
@@ -195,14 +202,18 @@ impl Admission {
         let Some(grant) = grant else {
             metrics::counter!("meridian_admission_refused_total", "class" => class.label())
                 .increment(1);
+            if class.is_point() {
+                self.record_throttling();
+            }
             if class == Class::Point {
-                let pace = |lane: &mut Lane| lane.pace_refusal(now, rt::now());
-                let due = self.state().lanes.get_mut(&class).map_or(now, pace);
-                rt::sleep_until(due).await;
+                let delay =
+                    self.state().lanes.get_mut(&class).map(|it| it.refusal_delay(rt::now()));
+                rt::sleep(delay.unwrap_or_default()).await;
                 record_wait(class, now.elapsed());
             }
             return Err(Overloaded);
         };
+        record_stage(class, Stage::Admitted);
         Ok(Permit { admission: self, class, grant, waited, round_trip: Duration::ZERO })
     }
 
@@ -219,6 +230,16 @@ impl Admission {
     /// Whether point requests have arrived recently, so that other work must yield to them.
     pub fn has_clients(&self) -> bool {
         self.state().has_clients(rt::now())
+    }
+
+    /// Records that this node, or a router on its behalf, has throttled a request for lack of capacity.
+    pub fn record_throttling(&self) {
+        self.state().last_throttled = Some(rt::now());
+    }
+
+    /// Whether requests have recently been throttled.
+    pub fn is_throttling(&self) -> bool {
+        self.state().last_throttled.is_some_and(|at| at.elapsed() < THROTTLING_MEMORY)
     }
 
     /// The priority of the threads that read and encode large pages.
@@ -284,6 +305,12 @@ impl Admission {
     }
 }
 
+fn record_stage(class: Class, stage: Stage) {
+    if class == Class::Point {
+        timing::record(|timing| timing.stage = timing.stage.max(stage));
+    }
+}
+
 /// Records a wait for admission. A point request waits before it is divided into parts; any other wait belongs to a
 /// part.
 fn record_wait(class: Class, waited: Duration) {
@@ -317,18 +344,25 @@ impl Drop for Permit<'_> {
     }
 }
 
-/// A queued request. Dropping it returns a grant that arrived just as the request was cancelled.
+/// A queued request. Dropping it frees its place in the queue, or a grant that it was given just before.
 struct Waiting<'a> {
     admission: &'a Admission,
     class: Class,
+    table: TableId,
+    ticket: Ticket,
     turn: oneshot::Receiver<Grant>,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
+        if self.turn.is_terminated() {
+            return;
+        }
         self.turn.close();
         if let Ok(grant) = self.turn.try_recv() {
             self.admission.release(self.class, grant, Duration::ZERO);
+        } else if let Some(lane) = self.admission.state().lanes.get_mut(&self.class) {
+            lane.cancel(self.table, self.ticket);
         }
     }
 }

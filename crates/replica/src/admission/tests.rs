@@ -183,8 +183,44 @@ async fn a_table_with_stuck_work_keeps_its_turn() {
 #[tokio::test(start_paused = true)]
 async fn a_flood_is_refused_at_a_bounded_rate() {
     let node = saturated();
-    let flood = clients(&node, 4_000, Class::Point, BUSY, 50 * MS);
+    assert!(!node.is_throttling());
+    let flood = clients(&node, 3_000, Class::Point, BUSY, 50 * MS);
     rt::sleep(10_000 * MS).await;
-    assert!((5_000..=10_500).contains(&flood.refused.load(Relaxed)), "{:?}", flood.refused);
-    assert!(flood.done.load(Relaxed) > 20_000);
+    assert!((30_000..=42_000).contains(&flood.refused.load(Relaxed)), "{:?}", flood.refused);
+    assert!(flood.done.load(Relaxed) > 20_000 && node.is_throttling());
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_overload_requests_are_served_or_refused_promptly() {
+    let node = saturated();
+    let request = async |number: u32| {
+        // Three times the capacity of 128 requests in 100 ms.
+        rt::sleep(number * MS / 4).await;
+        let began = rt::now();
+        let permit = node.admit(Class::Point, BUSY, 1).await;
+        let waited = began.elapsed();
+        rt::sleep(100 * MS).await;
+        (permit.is_ok(), waited)
+    };
+    let results = join_all((0..12_000).map(request)).await;
+    let count = |is_served, wait_max| {
+        results.iter().filter(|(served, waited)| *served == is_served && *waited < wait_max).count()
+    };
+    assert!(count(true, 110 * MS) > 3_400, "{}", count(true, 110 * MS));
+    assert_eq!(count(true, 260 * MS) + count(false, 300 * MS), results.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_counts_as_queued_only_until_a_part_of_it_is_admitted() {
+    let node = saturated();
+    let stuck = node.admit(Class::Point, BUSY, 128).await.unwrap();
+    let request = async {
+        let mut first = Box::pin(node.admit(Class::Point, BUSY, 128));
+        assert!(first.as_mut().now_or_never().is_none());
+        assert_eq!(timing::current_stage(), Stage::Queued);
+        drop(stuck);
+        let _permit = first.await.unwrap();
+        assert!(node.admit(Class::Point, BUSY, 128).now_or_never().is_none());
+    };
+    assert_eq!(timing::request(None, request).await.1.stage, Stage::Admitted);
 }

@@ -7,16 +7,20 @@ use crate::requests::forward::{ForwardError, Forwarded, forward};
 use crate::requests::regional::{self, RegionMismatchMonitor};
 use crate::requests::streams;
 use crate::tables::TableUnavailable;
-use crate::traffic::Tally;
+use crate::traffic::{self, Tally};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use http::{Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use meridian_api::overloaded_error;
 use meridian_api::trace::Attribute;
 use meridian_base::limits;
+use meridian_routing::admission::RefusalPace;
 use meridian_routing::forwarding::Route;
-use meridian_server::http::{JSON_1_0, LEADER, Protocol, REGION, TARGET, tls_required_response};
+use meridian_server::http::{
+    JSON_1_0, LEADER, Protocol, REGION, RETRY_AFTER, TARGET, tls_required_response,
+};
 use meridian_server::listener::{
     Caller, ConnectionAuth, HttpHandler, HttpResponse, with_connection_close,
 };
@@ -28,11 +32,13 @@ use meridian_server::responses::{
 use meridian_server::traces::Sampler;
 use meridian_wire::ApiError;
 use metrics::{Counter, Histogram, counter, histogram};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Timeout for reading a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The requests that a core throttles in a second without delay.
+const REFUSALS_PER_CORE: u64 = 8_000;
 
 const UNAVAILABLE: &str = "The service is currently unavailable or busy.";
 const DYNAMODB: Protocol = Protocol::DynamoDb(JSON_1_0);
@@ -61,7 +67,10 @@ pub(crate) struct RouterEdge {
     regions: Vec<Option<HeaderValue>>,
     ids: RequestIds,
     memory: RequestMemory,
+    refusals: Mutex<RefusalPace>,
     ok: Counter,
+    throttled: Counter,
+    client_left: Counter,
     unsent: Counter,
     unknown: Counter,
     table_unavailable: Counter,
@@ -76,13 +85,21 @@ impl RouterEdge {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let count = |outcome: &'static str| counter!("meridian_router_requests_total", "outcome" => outcome);
         let resource = vec![("service.name", Attribute::Text("meridian-router".to_owned()))];
+        // A simulation must not depend on its machine.
+        let cores = match shared.simulation {
+            Some(_) => 1,
+            None => std::thread::available_parallelism().map_or(1, usize::from),
+        };
         RouterEdge {
             sampler: shared.config.traces.as_ref().map(|config| Sampler::start(config, resource)),
             regions: shared.config.regions.iter().map(|r| r.name.parse().ok()).collect(),
             shared,
             ids: RequestIds::default(),
             memory: RequestMemory::new(load_shedding::default_limit()),
+            refusals: Mutex::new(RefusalPace::new(REFUSALS_PER_CORE * cores as u64)),
             ok: count("answered"),
+            throttled: count("throttled"),
+            client_left: count("client_left"),
             unsent: count("not_sent"),
             unknown: count("unknown"),
             table_unavailable: count("table_unavailable"),
@@ -138,7 +155,8 @@ impl RouterEdge {
             }
         };
         // Only a node can authenticate the client, so the connection must not be evicted until a node has responded.
-        connection_auth.mark_authenticated();
+        let is_operation = head.method == Method::POST;
+        let _suspension = is_operation.then(|| connection_auth.suspend_eviction());
         remove_hop_by_hop(&mut head.headers);
         if self.shared.config.tls.for_nodes().is_some() {
             Origin::from(caller).announce(&mut head.headers);
@@ -152,6 +170,7 @@ impl RouterEdge {
             Ok(route) => {
                 let address = Origin::from(caller).address;
                 let mut tally = Tally::begin(shared, *route, protocol, &head, &body, address);
+                tally.journey.is_authenticated = is_authenticated;
                 let result =
                     forward(shared, *route, protocol, &mut head, &body, &mut tally.journey).await;
                 tally.end(&result);
@@ -168,13 +187,28 @@ impl RouterEdge {
                 if !is_regional && matches!(route, Ok(Route::Current)) {
                     self.mismatches.check(shared, &head, region, shared.uptime());
                 }
-                let may_be_unauthorized = !is_authenticated && !response.status().is_success();
+                if !is_authenticated && is_operation && traffic::is_authenticated(&response) {
+                    connection_auth.mark_authenticated();
+                }
+                // After a throttle, a new connection would only add a handshake to the overload.
+                let may_be_unauthorized = !connection_auth.is_authenticated()
+                    && !response.status().is_success()
+                    && !response.headers().contains_key(&RETRY_AFTER);
                 let mut response =
                     client_response(response.map(|body| self.memory.charge_response(body)));
                 if let Some(Some(name)) = self.regions.get(region) {
                     response.headers_mut().insert(REGION.clone(), name.clone());
                 }
                 if may_be_unauthorized { with_connection_close(response) } else { response }
+            }
+            Err(ForwardError::Throttled) => {
+                self.throttled.increment(1);
+                Box::pin(self.pace_refusal()).await;
+                self.error_response(protocol, &overloaded_error())
+            }
+            Err(ForwardError::ClientLeft) => {
+                self.client_left.increment(1);
+                self.error_response(protocol, &overloaded_error())
             }
             Err(ForwardError::NotSent) => {
                 self.unsent.increment(1);
@@ -199,6 +233,14 @@ impl RouterEdge {
                 self.unknown.increment(1);
                 self.error_response(protocol, &ApiError::InternalServerError)
             }
+        }
+    }
+
+    async fn pace_refusal(&self) {
+        let now = self.shared.uptime();
+        let delay = self.refusals.lock().unwrap_or_else(PoisonError::into_inner).delay(now);
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
         }
     }
 

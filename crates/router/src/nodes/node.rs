@@ -2,22 +2,24 @@
 //!
 //! Tested by `tests.rs`.
 
+use crate::nodes::admission::Admission;
 use crate::nodes::ejection::NodePath;
 use crate::nodes::liveness::Liveness;
 use crate::simulation::Environment;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::request::Parts;
-use http::{Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body_util::Full;
 use meridian_base::NodeId;
 use meridian_client::http::{Connection, Endpoint, HANDSHAKES_MAX, NoResponse, Progress};
 use meridian_client::tls::{Encryption, Trust};
 use meridian_config::{Address, RouterConfig};
 use meridian_control::health::ProbeCurrency;
+use meridian_server::http::THROTTLING;
 use meridian_server::write_expiry::{EXPIRES, ProbedClock};
 use meridian_transport::DelayedIo;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -29,6 +31,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A stopping node gets no requests in this last part of its shutdown lease, plus a round trip, so that no request is
 /// sent on a connection that is closing.
 const DRAIN_MARGIN: Duration = Duration::from_millis(50);
+
+/// What a request tells its node, as of the moment at which it is sent.
+pub(crate) struct Dispatch {
+    /// The time since the router started after which the node refuses the request.
+    pub(crate) expires: Duration,
+    pub(crate) is_throttling: bool,
+}
 
 /// A node of a region.
 pub(crate) struct Node {
@@ -53,6 +62,7 @@ pub(crate) struct Node {
     clock: Mutex<Option<ProbedClock>>,
     /// Estimated from the probes; zero before the first response.
     round_trip: Mutex<Duration>,
+    pub(crate) admission: Admission,
     endpoint: Endpoint,
     /// A separate connection, so that probes never wait behind requests.
     probe_endpoint: Endpoint,
@@ -97,6 +107,7 @@ impl Node {
             liveness: Mutex::default(),
             clock: Mutex::default(),
             round_trip: Mutex::default(),
+            admission: Admission::new(),
             endpoint,
             probe_endpoint,
             simulation,
@@ -179,6 +190,12 @@ impl Node {
     /// connection stays open, because a new connection may take longer than the probe timeout.
     pub(crate) fn fail(&self, reason: &'static str) {
         self.endpoint.close_idle();
+        self.suspend(reason);
+    }
+
+    /// Records that the node is late or not ready. Its connections stay open, because it probably still has them, and
+    /// handshakes would slow it further.
+    pub(crate) fn suspend(&self, reason: &'static str) {
         *self.usable_until() = Duration::ZERO;
         if self.healthy.swap(false, Ordering::Relaxed) {
             tracing::info!(node = %self.address, reason, "node does not respond");
@@ -228,21 +245,34 @@ impl Node {
         self.endpoint.spare_connections()
     }
 
-    /// Opens connections until `wanted` are idle, a limited number per call. Errors are ignored, because the probes
-    /// detect failures.
+    /// Renews or opens connections until `wanted` exist, a limited number per call. Errors are ignored, because the
+    /// probes detect failures.
     pub(crate) async fn warm(self: &Arc<Self>, wanted: usize) {
-        let missing = wanted.saturating_sub(self.spare_connections()).min(HANDSHAKES_MAX);
-        let opened = join_all((0..missing).map(|_| Arc::clone(self).connect())).await;
-        opened.into_iter().flatten().for_each(|new| self.endpoint.add_connection(new));
+        let missing = wanted.saturating_sub(self.spare_connections() + self.admission.in_flight());
+        let additions = (0..missing.min(HANDSHAKES_MAX)).map(|_| async {
+            if !self.endpoint.renew_connection(self.readiness_request()).await
+                && let Ok(connection) = Arc::clone(self).connect().await
+            {
+                self.endpoint.add_connection(connection);
+            }
+        });
+        join_all(additions).await;
     }
 
-    /// Sends a request and reads the whole response. `may_have_arrived` is true while the node may have received the request. The
-    /// node refuses the request after `expires`, a time since the router started. `progress` is `None` for a write.
+    pub(crate) fn readiness_request(&self) -> Request<Full<Bytes>> {
+        let request = Request::get("/health/ready").header(header::HOST, self.address.as_str());
+        request.body(Full::default()).expect("an address has no character that a header lacks")
+    }
+
+    /// Sends a request and reads the whole response. `may_have_arrived` is true while the node may have received the
+    /// request. `progress` is `None` for a write.
+    ///
+    /// `confirm` is called once a connection is ready. It returns `None` to withdraw the request.
     pub(crate) async fn send(
         self: &Arc<Self>,
         head: &Parts,
         body: Bytes,
-        expires: Duration,
+        mut confirm: impl FnMut() -> Option<Dispatch>,
         may_have_arrived: &AtomicBool,
         progress: Option<&Progress>,
     ) -> Result<Response<Bytes>, NoResponse> {
@@ -253,12 +283,15 @@ impl Node {
         if progress.is_none() {
             self.was_written.store(true, Ordering::Relaxed);
         }
-        let clock = *self.clock();
-        match clock {
-            Some(clock) => request.headers_mut().insert(EXPIRES.clone(), clock.expiry(expires)),
-            None => request.headers_mut().remove(&EXPIRES),
+        let mut confirm = |headers: &mut HeaderMap| {
+            let Some(dispatch) = confirm() else { return false };
+            self.complete_headers(headers, dispatch);
+            true
         };
         if let Some(simulation) = &self.simulation {
+            if !confirm(request.headers_mut()) {
+                return Err(NoResponse::NotSent(ErrorKind::Interrupted.into()));
+            }
             let result = simulation.send(self.address.as_str(), request, may_have_arrived).await;
             return result.map_err(|error| no_response_error(error, may_have_arrived));
         }
@@ -266,7 +299,20 @@ impl Node {
         // The future of a handshake is large and rarely needed. Unboxed, it would be copied with that of every request.
         let node = Arc::clone(self);
         let connect = async move { Box::pin(node.connect()).await };
-        self.endpoint.call_over(connect, request, may_have_arrived, progress).await
+        self.endpoint.call_over(connect, request, confirm, may_have_arrived, progress).await
+    }
+
+    fn complete_headers(&self, headers: &mut HeaderMap, dispatch: Dispatch) {
+        let clock = *self.clock();
+        match clock {
+            Some(clock) => headers.insert(EXPIRES.clone(), clock.expiry(dispatch.expires)),
+            None => headers.remove(&EXPIRES),
+        };
+        if dispatch.is_throttling {
+            headers.insert(THROTTLING.clone(), HeaderValue::from_static("true"));
+        } else {
+            headers.remove(&THROTTLING);
+        }
     }
 
     /// Sends a probe to the node's client port, so that it takes the same network path as requests.
@@ -281,7 +327,7 @@ impl Node {
             return result.map_err(|error| no_response_error(error, &may_have_arrived));
         }
         self.probe_endpoint
-            .call_over(Arc::clone(self).connect(), request, &may_have_arrived, None)
+            .call_over(Arc::clone(self).connect(), request, |_| true, &may_have_arrived, None)
             .await
     }
 

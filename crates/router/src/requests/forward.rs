@@ -5,6 +5,7 @@
 //!
 //! - While no node is reachable, a request waits for one until its deadline.
 //! - A request that a node asks the router to hold had no effect, and is resent until its deadline.
+//! - A request that is waiting is dropped when its client leaves. One that has been sent is awaited.
 //!
 //! Tested by `tests.rs`.
 
@@ -16,9 +17,11 @@ pub(crate) use journey::Journey;
 
 use super::reads::{is_eventual_read, is_read};
 use super::{regional, table_routes};
+use crate::nodes::admission::TableKey;
 use crate::nodes::node::Node;
 use crate::steering::handover;
 use crate::tables::{self, CheckedRequest, MissingTableAction, TableUnavailable};
+use crate::traffic::first_table;
 use crate::{RoutingState, Shared};
 use attempts::{Attempt, Outgoing};
 use bytes::Bytes;
@@ -31,6 +34,8 @@ use meridian_routing::forwarding::{
     Access, Destination, Forwarding, Next, Outcome, Refusal, Resend, Route,
 };
 use meridian_server::http::{FENCING, HOLD, LEADER, Protocol, RESEND_TO, target};
+use meridian_server::listener::client_left;
+use meridian_wire::arn::table_name;
 use meridian_wire::{ApiError, Operation};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -47,6 +52,10 @@ pub(crate) enum ForwardError {
     NotSent,
     /// A node may have received the request.
     Unknown,
+    /// The request was never sent, because its node has more requests than it can serve.
+    Throttled,
+    /// The request had no effect, and its client no longer waits.
+    ClientLeft,
     /// The request had no effect. It names a table that may exist, but that no available region is known to have.
     Table(TableUnavailable),
     /// The request is not signed for a region that is in service, its stream or table is in an unreachable region, or it
@@ -99,6 +108,9 @@ struct PendingRequest<'r> {
     operation: Option<Operation>,
     /// Set if the request is about one item, whose leader the router may know.
     leader_request: Option<LeaderRequest<'r>>,
+    table: TableKey,
+    /// Whether the traffic moved while the request waited for admission.
+    was_rerouted: bool,
     deadline: Instant,
     forwarding: Forwarding,
     /// The nodes that have been tried in the current round.
@@ -129,6 +141,12 @@ impl<'r> PendingRequest<'r> {
         if let Some(request) = &leader_request {
             journey.record_table(request, body);
         }
+        let table = match &leader_request {
+            // Anyone could otherwise take more turns by inventing names.
+            _ if !journey.is_authenticated => None,
+            Some(request) => Some(request.table.clone()),
+            None => operation.and_then(|operation| first_table(operation, body)),
+        };
         PendingRequest {
             shared,
             head,
@@ -136,6 +154,8 @@ impl<'r> PendingRequest<'r> {
             journey,
             operation,
             leader_request,
+            table: TableKey::of(table_name(&table.unwrap_or_default())),
+            was_rerouted: false,
             deadline: Instant::now() + shared.config.request_timeout,
             forwarding: Forwarding::new(route, access, handover::reads_records(&shared.config)),
             tried: Vec::new(),
@@ -165,7 +185,7 @@ impl<'r> PendingRequest<'r> {
                 Some(left) if is_held => self.journey.record_hold(left),
                 _ => self.journey.record_wait(region),
             }
-            self.await_change(route).await?;
+            Box::pin(self.await_change(route)).await?;
             return Ok(None);
         };
         // A pinned request is about its own region, so the tables of other regions do not matter.
@@ -238,22 +258,30 @@ impl<'r> PendingRequest<'r> {
         let change = async {
             tokio::select! {
                 biased;
-                _ = self.routing_state.changed() => {}
-                _ = self.node_recovered.changed() => {}
-                () = tokio::time::sleep(ROUND_BACKOFF), if starts_new_round => {}
+                _ = self.routing_state.changed() => Ok(()),
+                _ = self.node_recovered.changed() => Ok(()),
+                () = tokio::time::sleep(ROUND_BACKOFF), if starts_new_round => Ok(()),
+                () = client_left(self.head) => Err(ForwardError::ClientLeft),
             }
         };
-        timeout_at(self.deadline, change).await.map_err(|_| self.timeout_error())
+        timeout_at(self.deadline, change).await.map_err(|_| self.timeout_error())?
+    }
+
+    fn outgoing(&self, route: Route) -> Outgoing<'_> {
+        Outgoing {
+            shared: self.shared,
+            route,
+            chosen_in: &self.routing_state,
+            head: self.head,
+            body: self.body,
+            table: self.table,
+            is_held: self.was_rerouted || self.journey.waited_for.is_some(),
+            deadline: self.deadline,
+        }
     }
 
     async fn send(&self, target: &Target) -> Attempt {
-        let outgoing = Outgoing {
-            shared: self.shared,
-            route: target.destination.route(),
-            head: self.head,
-            body: self.body,
-            deadline: self.deadline,
-        };
+        let outgoing = self.outgoing(target.destination.route());
         match self.forwarding.access() {
             Access::Read => outgoing.read(&target.node, &self.tried).await,
             Access::Write => outgoing.write(&target.node).await,
@@ -268,7 +296,18 @@ impl<'r> PendingRequest<'r> {
     ) -> Result<Option<Forwarded>, ForwardError> {
         let Target { destination, node } = target;
         let region = node.region;
-        let next = self.forwarding.after(&destination, region, self.outcome_of(&attempt));
+        let outcome = match &attempt {
+            Attempt::Response(response) => self.outcome_of(response),
+            Attempt::NotSent => Outcome::NotSent,
+            Attempt::NoResponse => Outcome::NoResponse,
+            Attempt::Throttled => return Err(ForwardError::Throttled),
+            Attempt::ClientLeft => return Err(ForwardError::ClientLeft),
+            Attempt::Rerouted => {
+                self.was_rerouted = true;
+                return Ok(None);
+            }
+        };
+        let next = self.forwarding.after(&destination, region, outcome);
         let Attempt::Response(response) = attempt else {
             self.journey.record_wait(region);
             return match next {
@@ -283,16 +322,10 @@ impl<'r> PendingRequest<'r> {
             Next::FollowRedirect | Next::ReturnRefusal => Ok(Some(forwarded)),
             Next::ResendElsewhere => {
                 self.head.headers.remove(&FENCING);
-                let resent = resend::resend_elsewhere(
-                    self.shared,
-                    forwarded,
-                    self.head,
-                    self.body,
-                    self.deadline,
-                );
+                let resent = resend::resend_elsewhere(self.outgoing(Route::Current), forwarded);
                 Box::pin(resent).await.map(Some)
             }
-            Next::Hold(hold) => Ok(self.hold(hold, forwarded).await),
+            Next::Hold(hold) => Box::pin(self.hold(hold, forwarded)).await,
             Next::Reroute => {
                 self.tried.clear();
                 Ok(None)
@@ -302,15 +335,11 @@ impl<'r> PendingRequest<'r> {
         }
     }
 
-    fn outcome_of(&self, attempt: &Attempt) -> Outcome {
-        match attempt {
-            Attempt::NotSent => Outcome::NotSent,
-            Attempt::NoResponse => Outcome::NoResponse,
-            Attempt::Response(response) if tables::is_not_found(response) => Outcome::TableNotFound,
-            Attempt::Response(response) => {
-                self.refusal_of(response).map_or(Outcome::Responded, Outcome::Refused)
-            }
+    fn outcome_of(&self, response: &Response<Bytes>) -> Outcome {
+        if tables::is_not_found(response) {
+            return Outcome::TableNotFound;
         }
+        self.refusal_of(response).map_or(Outcome::Responded, Outcome::Refused)
     }
 
     fn refusal_of(&self, response: &Response<Bytes>) -> Option<Refusal> {
@@ -330,17 +359,25 @@ impl<'r> PendingRequest<'r> {
     }
 
     /// Waits until a held request may be resent. Returns the node's refusal if the deadline passes first.
-    async fn hold(&mut self, hold: Hold, refusal: Forwarded) -> Option<Forwarded> {
+    async fn hold(
+        &mut self,
+        hold: Hold,
+        refusal: Forwarded,
+    ) -> Result<Option<Forwarded>, ForwardError> {
         handover::record_hold(self.shared, hold);
         self.journey.record_hold(refusal.region);
         let until =
             self.deadline.min(Instant::now() + handover::resend_interval(self.shared, hold));
-        if timeout_at(until, self.routing_state.changed()).await.is_err() && until == self.deadline
-        {
-            return Some(refusal);
+        let has_timed_out = tokio::select! {
+            biased;
+            changed = timeout_at(until, self.routing_state.changed()) => changed.is_err(),
+            () = client_left(self.head) => return Err(ForwardError::ClientLeft),
+        };
+        if has_timed_out && until == self.deadline {
+            return Ok(Some(refusal));
         }
         self.tried.clear();
-        None
+        Ok(None)
     }
 
     /// Updates the leader hints and the table inventory from a response, and returns the response unless the request

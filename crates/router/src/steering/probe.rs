@@ -3,7 +3,7 @@
 use crate::Shared;
 use crate::nodes::node::Node;
 use bytes::Bytes;
-use http::{Request, Response, StatusCode, header};
+use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use meridian_client::http::NoResponse;
 use meridian_config::RouterConfig;
@@ -68,7 +68,7 @@ async fn probe_once(shared: &Shared, node: &Arc<Node>, last_round_trip: Duration
     let mut outcome = timeout(expected, &mut response).await;
     if outcome.is_err() {
         node.liveness().record_inconclusive();
-        node.fail("probe timed out");
+        node.suspend("probe timed out");
         outcome = timeout(limit - expected, response).await;
     }
     match outcome {
@@ -89,9 +89,7 @@ async fn probe_once(shared: &Shared, node: &Arc<Node>, last_round_trip: Duration
 }
 
 fn request(config: &RouterConfig, node: &Node) -> Request<Full<Bytes>> {
-    let request = Request::get("/health/ready").header(header::HOST, node.address.as_str());
-    let mut request =
-        request.body(Full::default()).expect("an address has no character that a header lacks");
+    let mut request = node.readiness_request();
     if config.leave_refused_after.is_some() {
         // The shutdown lease must last for three probes: this one, one whose connection breaks, and one that is
         // refused.
@@ -109,6 +107,7 @@ pub(crate) fn record_response(
 ) {
     let round_trip = shared.uptime().saturating_sub(sent);
     node.record_round_trip(round_trip);
+    node.admission.record_probe(round_trip);
     *node.clock() = ProbedClock::of(response.headers(), sent);
     node.set_id(response.headers().get(&NODE).and_then(|id| id.to_str().ok()?.parse().ok()));
     let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
@@ -118,7 +117,7 @@ pub(crate) fn record_response(
     let leased_until = node.liveness().leased_until();
     node.liveness().record_response(sent, shutdown_notice::lease(response.headers()));
     if response.status() != StatusCode::OK {
-        return node.fail("not ready");
+        return node.suspend("not ready");
     }
     // The time without a response must not count from the start of a slow probe, because the next probe begins only
     // now.

@@ -63,10 +63,16 @@ impl Shared {
         }
     }
 
-    /// The result of `/health/ready`: `Ok`, or the reason why requests would have to wait.
+    /// The result of `/health/ready`: `Ok`, or the reason why requests would fail or have to wait.
+    ///
+    /// A router whose region has just stopped responding holds its requests, and stays ready for as long. All routers
+    /// would otherwise leave their load balancer together.
     pub(crate) fn readiness(&self) -> Result<(), &'static str> {
         let region = self.routing_state.borrow().region;
-        if self.pick(region, &[]).is_none() {
+        let last_response = self.selector().summary(region, self.uptime()).last_response;
+        let is_holding =
+            last_response.is_some_and(|last| self.uptime() < last + self.config.request_timeout);
+        if !is_holding && self.pick(region, &[]).is_none() {
             return Err("no node answers");
         }
         if !*self.has_decided.borrow() {

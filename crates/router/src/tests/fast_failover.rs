@@ -26,7 +26,7 @@ async fn reason_of_move(world: &World) -> Value {
 async fn a_crashed_region_is_left_at_once_over_warm_connections() {
     let mut world = world().await;
     let nodes = world.router.shared.nodes().clone();
-    let is_warm = |node: &Arc<Node>| node.spare_connections() >= standby::CONNECTIONS_MIN;
+    let is_warm = |node: &Arc<Node>| node.spare_connections() >= warm_connections::CONNECTIONS_MIN;
     world.until(|_| nodes[2..].iter().all(is_warm)).await;
     assert_eq!(
         respond_to(world.router.local(), "D.PutItem", "{}").await.headers()[REGION_HEADER],

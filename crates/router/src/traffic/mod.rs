@@ -14,6 +14,8 @@ mod responses;
 mod search;
 mod tally;
 
+pub(crate) use responses::is_authenticated;
+pub(crate) use search::first_table;
 pub(crate) use tally::Tally;
 
 use crate::Shared;

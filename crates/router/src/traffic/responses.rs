@@ -35,6 +35,11 @@ impl Ending {
         match error {
             ForwardError::NotSent => Ending::unavailable(Unavailability::Unanswered, UNAVAILABLE),
             ForwardError::Unknown => Ending::unavailable(Unavailability::Unanswered, INTERNAL),
+            ForwardError::ClientLeft => Ending::ABANDONED,
+            ForwardError::Throttled => Ending {
+                outcome: Outcome::Rejected(Rejection::Throttled, "ThrottlingException"),
+                is_authenticated: false,
+            },
             // For an item request, this follows a node's response that the table was not found.
             ForwardError::Table(_) => Ending {
                 is_authenticated: true,
@@ -72,6 +77,11 @@ impl Ending {
         };
         Some(Ending { outcome, is_authenticated: known.is_authenticated })
     }
+}
+
+/// Whether a node gives this response to an operation only after it has accepted the signature.
+pub(crate) fn is_authenticated(response: &Response<Bytes>) -> bool {
+    Ending::of_response(response).is_some_and(|ending| ending.is_authenticated)
 }
 
 #[derive(Clone, Copy)]

@@ -26,6 +26,18 @@ pub(super) fn single_table(body: &[u8]) -> Option<Cow<'_, str>> {
     decode(leading_literal(next_string_value(&mut rest, &TABLE_NAME)?)?)
 }
 
+/// The first table that a request seems to name. The request has not been validated, so this is only a guess.
+pub(crate) fn first_table(operation: Operation, body: &[u8]) -> Option<Cow<'_, str>> {
+    match operation {
+        Operation::BatchWriteItem
+        | Operation::BatchGetItem
+        | Operation::ExecuteStatement
+        | Operation::BatchExecuteStatement
+        | Operation::ExecuteTransaction => named(operation, body)?.tables.into_iter().next(),
+        _ => single_table(body),
+    }
+}
+
 /// What a batch, a transaction or a PartiQL statement names.
 pub(super) fn named(operation: Operation, body: &[u8]) -> Option<Named<'_>> {
     let mut named = Named::default();

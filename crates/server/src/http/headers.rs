@@ -16,3 +16,9 @@ pub static LEADER: HeaderName = HeaderName::from_static("x-meridian-leader");
 pub static NODE: HeaderName = HeaderName::from_static(NODE_HEADER);
 pub static REGION: HeaderName = HeaderName::from_static(REGION_HEADER);
 pub static TARGET: HeaderName = HeaderName::from_static("x-amz-target");
+/// In a response to a router: the microseconds that the node worked on the request, without its wait for admission.
+pub static WORK: HeaderName = HeaderName::from_static("x-meridian-work-us");
+/// In a router's request: the router has recently throttled other requests for this node.
+pub static THROTTLING: HeaderName = HeaderName::from_static("x-meridian-throttling");
+/// The milliseconds for which an SDK waits at least before it retries.
+pub static RETRY_AFTER: HeaderName = HeaderName::from_static("x-amz-retry-after");

@@ -8,6 +8,7 @@
 //! - If credentials are configured, the signature is verified before the body is parsed. A request
 //!   that is invalid regardless of its body is rejected before the body is read.
 //! - A signature is valid only for the service whose protocol the request uses.
+//! - A request whose client leaves is dropped only while all of it waits for admission.
 //! - A handler that panics produces DynamoDB's response for an internal error.
 //!
 //! Tested by `http/tests.rs` over sockets.
@@ -16,6 +17,7 @@ mod cors;
 mod headers;
 mod meters;
 mod protocol;
+mod queued;
 mod sts;
 mod terraform;
 #[cfg(test)]
@@ -35,7 +37,7 @@ use crate::responses::{
 };
 use crate::shutdown_notice::ShutdownNotice;
 use crate::traces::Sampler;
-use crate::write_expiry::{EXPIRED, NodeClock};
+use crate::write_expiry::{EXPIRED, EXPIRES, NodeClock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use cors::{add_cors_headers, preflight_response};
@@ -47,6 +49,7 @@ use meridian_api::Sender;
 use meridian_api::leader_hint::LeaderHint;
 use meridian_api::timing::{self, FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
+
 use meridian_base::{NodeId, limits};
 use meridian_client::tls::Encryption;
 use meridian_config::REQUEST_MEMORY_BYTES_MIN;
@@ -63,7 +66,9 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use headers::CRC32;
-pub use headers::{FENCING, HOLD, LEADER, NODE, REGION, RESEND_TO, TARGET};
+pub use headers::{
+    FENCING, HOLD, LEADER, NODE, REGION, RESEND_TO, RETRY_AFTER, TARGET, THROTTLING, WORK,
+};
 pub use protocol::Protocol;
 
 /// The result of an operation, before it is encoded as an HTTP response.
@@ -282,6 +287,8 @@ impl DynamoEdge {
                 is_server_error: answer.status >= 500,
                 took,
                 is_slow: self.limits.slow_request.is_some_and(|limit| took >= limit),
+                is_router_throttling: answer.status == 200
+                    && head.headers.contains_key(&THROTTLING),
                 timing: &timing,
             },
             span.map(|span| span.end(target, Some(id), answer.status, took)),
@@ -294,6 +301,12 @@ impl DynamoEdge {
             && let Ok(hint) = HeaderValue::try_from(hint.to_string())
         {
             response.headers_mut().insert(LEADER.clone(), hint);
+        }
+        if head.headers.contains_key(&EXPIRES) {
+            let work = took.saturating_sub(timing.queued).as_micros();
+            response
+                .headers_mut()
+                .insert(WORK.clone(), u64::try_from(work).unwrap_or(u64::MAX).into());
         }
         // A router adds this header itself.
         if let Some(region) = &self.region
@@ -363,7 +376,8 @@ impl DynamoEdge {
         });
         let tokens: Option<Tokens> =
             head.headers.get(&FENCING).and_then(|it| it.to_str().ok()?.parse().ok());
-        Ok(self.handler.handle(target(head), body, sender, resources, tokens.as_ref()).await)
+        let handling = self.handler.handle(target(head), body, sender, resources, tokens.as_ref());
+        Ok(queued::unless_client_leaves(head, handling).await)
     }
 
     /// Adds the headers that every response has.
@@ -565,7 +579,8 @@ fn body_error_response(error: BodyError, kind: &'static str) -> HttpResponse {
         BodyError::TooLarge => dynamo(StatusCode::PAYLOAD_TOO_LARGE, kind, Bytes::new()),
         BodyError::Broken => api_error(&ApiError::Serialization(None), kind),
         BodyError::NoMemory => {
-            api_error(&ApiError::Throttling(NO_MEMORY_JSON.to_owned(), Vec::new()), kind)
+            let error = ApiError::Throttling(NO_MEMORY_JSON.to_owned(), Vec::new());
+            Protocol::DynamoDb(kind).response(OperationResponse::of(&error))
         }
         BodyError::Slow => dynamo(
             StatusCode::REQUEST_TIMEOUT,

@@ -1,7 +1,8 @@
 //! The two protocols of a client port, and the form that errors take in each.
 
 use super::{
-    HOLD, JSON_1_0, NO_MEMORY_JSON, OperationResponse, RESEND_TO, body_error_response, dynamo, sts,
+    HOLD, JSON_1_0, NO_MEMORY_JSON, OperationResponse, RESEND_TO, RETRY_AFTER, body_error_response,
+    dynamo, sts,
 };
 use crate::listener::{HttpResponse, with_connection_close};
 use crate::responses::BodyError;
@@ -11,6 +12,9 @@ use meridian_wire::ApiError;
 
 const JSON_1_1: &str = "application/x-amz-json-1.1";
 const JSON_PLAIN: &str = "application/json";
+const THROTTLING_ERROR: &str = "ThrottlingException";
+/// In this time, a standing queue has served or refused all the requests that it holds now.
+const RETRY_AFTER_MS: &str = "250";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -55,6 +59,11 @@ impl Protocol {
         };
         let mut response =
             dynamo(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), kind, answer.body);
+        if answer.error == Some(THROTTLING_ERROR) {
+            response
+                .headers_mut()
+                .insert(RETRY_AFTER.clone(), HeaderValue::from_static(RETRY_AFTER_MS));
+        }
         if let Some(regions) = answer.resend_to {
             response.headers_mut().insert(RESEND_TO.clone(), regions);
         }

@@ -30,6 +30,13 @@ impl RequestHandler for Echo {
         if target == "DynamoDB_20120810.DeleteItem" {
             return OperationResponse::of(&ApiError::AccessDenied("no right".to_owned()));
         }
+        for stage in [timing::Stage::Queued, timing::Stage::Admitted] {
+            if target == format!("{stage:?}") {
+                timing::record(|timing| timing.stage = stage);
+                let wait_ms = if stage == timing::Stage::Queued { 60_000 } else { 400 };
+                tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+            }
+        }
         let status = if target.is_empty() { 400 } else { 200 };
         OperationResponse {
             status,
@@ -95,6 +102,19 @@ async fn who_cannot_be_right_is_refused_without_their_body() {
     let (head, body) = raw(&server, head.as_bytes()).await;
     assert!(head.contains("connection: close"), "{head}");
     assert!(body.contains("MissingAuthenticationToken"), "{body}");
+}
+
+#[tokio::test]
+async fn only_a_queued_request_is_dropped_when_its_client_leaves() {
+    let server = start(EdgeLimits::default()).await;
+    for (stage, expected) in [("Queued", "x-amz-retry-after: 250"), ("Admitted", "Admitted 2")] {
+        let mut client = TcpStream::connect(server.local()).await.unwrap();
+        client.write_all(&post(&format!("x-amz-target: {stage}\r\n"), "{}")).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains(expected), "{response}");
+    }
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -17,34 +17,25 @@ pub(super) struct Activity {
     bytes_read: AtomicU64,
     bytes_at_finish: AtomicU64,
     bytes_written: AtomicU64,
-    /// The number of requests in progress; more than one only with HTTP/2.
-    in_progress: AtomicU64,
-    completed: AtomicU64,
-    /// Whether the client also sends control frames between requests, as with HTTP/2.
-    speaks_http2: bool,
+    has_request: AtomicBool,
 }
 
 impl Activity {
-    pub(super) fn new(speaks_http2: bool) -> Self {
-        Activity { speaks_http2, ..Activity::default() }
-    }
-
     /// Counts a request as in progress until the result is dropped. Reading its body has separate limits.
     pub(super) fn begin(&self) -> InProgress<'_> {
-        self.in_progress.fetch_add(1, Relaxed);
+        self.has_request.store(true, Relaxed);
         InProgress(self)
     }
 }
 
-/// A guard that is dropped when a request has its response, or when its client abandons it.
+/// A guard that is dropped when a request has its response.
 pub(super) struct InProgress<'a>(&'a Activity);
 
 impl Drop for InProgress<'_> {
     fn drop(&mut self) {
         // Whatever is read from now on is the next request.
         self.0.bytes_at_finish.store(self.0.bytes_read.load(Relaxed), Relaxed);
-        self.0.completed.fetch_add(1, Relaxed);
-        self.0.in_progress.fetch_sub(1, Relaxed);
+        self.0.has_request.store(false, Relaxed);
     }
 }
 
@@ -112,12 +103,8 @@ impl Watch {
 
     fn state_now(&self) -> State {
         let read = self.activity.bytes_read.load(Relaxed);
-        if self.activity.in_progress.load(Relaxed) > 0 {
+        if self.activity.has_request.load(Relaxed) {
             State::InProgress
-        } else if self.activity.speaks_http2 {
-            // The bytes that are read may be control frames, so only completed requests count as progress.
-            let completed = self.activity.completed.load(Relaxed);
-            State::Between { written: self.activity.bytes_written.load(Relaxed), read: completed }
         } else if read > self.activity.bytes_at_finish.load(Relaxed) {
             State::PartialHead
         } else {

@@ -1,12 +1,11 @@
-//! Serves HTTP connections with or without TLS: accepts them, times out slow clients and shuts down
+//! Serves HTTP/1.1 connections with or without TLS: accepts them, times out slow clients and shuts down
 //! gracefully.
 //!
 //! # Invariants
 //!
 //! - Connections are limited in number, TLS handshake time, time and size of the request head, and
 //!   idle time. Unauthenticated clients cannot lock out other clients.
-//! - Requests arrive at [`HttpHandler`] in the form of HTTP/1.1.
-//! - A client that half-closes its connection after a request still gets the response.
+//! - A client's departure never cancels a handler. A handler that has not begun its work can ask [`client_left`].
 //! - A panic in a handler produces the response [`HttpHandler::panic_response`] and is logged as an ERROR.
 //! - After [`HttpServer::stop`] no connection is left.
 //! - After [`HttpServer::wind_down`], only long-idle connections remain.
@@ -14,8 +13,9 @@
 //! Tested by `listener/tests.rs` and `listener/tls_tests.rs`.
 
 mod activity;
-mod connection;
 mod deferred_writes;
+mod departure;
+mod handshakes;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -24,20 +24,23 @@ mod unauthenticated;
 
 use activity::{Activity, ConnectionStatus, Watch, WatchedIo};
 use bytes::Bytes;
-use connection::{Connection, as_http1};
+use departure::{ClientSocket, Departure};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use handshakes::Handshakes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper::server::conn::http1;
 use hyper::service::{HttpService, service_fn};
+use hyper_util::rt::TokioIo;
 use meridian_base::panics;
 use meridian_client::open_files::{self, Budget};
 use meridian_client::tls::{self, Encryption, MaybeTls, Role};
 use meridian_transport::{Acceptor, Switch, SwitchedIo};
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -46,10 +49,11 @@ use tokio::task::JoinSet;
 use unauthenticated::ConnectionTracker;
 
 pub use deferred_writes::record_idle_thread;
+pub use departure::{client_left, has_client_left};
 pub use unauthenticated::ConnectionAuth;
 
 type Body = Full<Bytes>;
-type TlsIo = MaybeTls<SwitchedIo<TcpStream>>;
+type TlsIo = MaybeTls<ClientSocket>;
 
 /// The response type of every listener.
 pub type HttpResponse = Response<Body>;
@@ -63,6 +67,8 @@ pub struct Caller {
     pub role: Option<Role>,
 }
 
+/// The maximum size of a request head.
+const HEAD_BYTES_MAX: usize = 32 << 10;
 /// The first byte of a TLS handshake; no request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// The error message for an unencrypted request to a listener that requires TLS.
@@ -210,12 +216,15 @@ impl HttpServer {
         let (stage, seen) = watch::channel(Stage::Serving);
         let (alive, connections) = mpsc::channel(1);
         let tracker = ConnectionTracker::new(limits);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let handshakes = Arc::new(Handshakes::new(cores));
         let mut accepting = JoinSet::new();
         for Binding { listener, handler } in std::iter::once(first).chain(second) {
             let encryption = encryption.clone();
             let stage = seen.clone();
             let alive = alive.clone();
-            let serving = Serving { handler, encryption, limits, stage, alive };
+            let handshakes = handshakes.clone();
+            let serving = Serving { handler, encryption, handshakes, limits, stage, alive };
             let acceptor = Acceptor::new(listener, switch.clone());
             accepting.spawn(accept(acceptor, tracker.clone(), serving));
         }
@@ -255,6 +264,7 @@ impl Drop for HttpServer {
 struct Serving<A> {
     handler: Arc<A>,
     encryption: Option<Encryption>,
+    handshakes: Arc<Handshakes>,
     limits: ListenLimits,
     stage: watch::Receiver<Stage>,
     /// Each connection holds a clone, so the channel closes with the last connection.
@@ -266,6 +276,7 @@ impl<A> Clone for Serving<A> {
         Serving {
             handler: self.handler.clone(),
             encryption: self.encryption.clone(),
+            handshakes: self.handshakes.clone(),
             limits: self.limits,
             stage: self.stage.clone(),
             alive: self.alive.clone(),
@@ -312,18 +323,25 @@ async fn await_eviction(eviction: oneshot::Receiver<()>) {
 /// after a failure or a timeout.
 async fn open(
     stream: SwitchedIo<TcpStream>,
-    encryption: &Encryption,
+    encryption: Option<&Encryption>,
+    handshakes: &Handshakes,
     limits: &ListenLimits,
     remote: SocketAddr,
-) -> Option<TlsIo> {
-    let first = tokio::time::timeout(limits.idle, stream.first_byte()).await.ok()?.ok()??;
-    if first != TLS_HANDSHAKE {
-        return Some(MaybeTls::Plain(stream));
-    }
-    let handshake = tls::accept(stream, encryption.tls.https());
-    match tokio::time::timeout(limits.head, handshake).await {
-        Ok(Ok(encrypted)) => Some(encrypted),
-        Ok(Err(error)) => {
+) -> Option<(TlsIo, ClientSocket)> {
+    let is_handshake = encryption.is_some()
+        && tokio::time::timeout(limits.idle, stream.first_byte()).await.ok()?.ok()??
+            == TLS_HANDSHAKE;
+    let socket = ClientSocket::new(stream);
+    let (Some(encryption), true) = (encryption, is_handshake) else {
+        return Some((MaybeTls::Plain(socket.clone()), socket));
+    };
+    let handshake = tls::accept(socket.clone(), encryption.tls.https());
+    let handshake = Box::pin(handshakes.run(handshake, || socket.is_closed()));
+    let result = tokio::time::timeout(limits.head, handshake).await;
+    match result {
+        Ok(None) => None,
+        Ok(Some(Ok(encrypted))) => Some((encrypted, socket)),
+        Ok(Some(Err(error))) => {
             tracing::debug!(%remote, reason = tls::explain(&error), "a TLS handshake failed");
             metrics::counter!("meridian_tls_handshakes_failed_total").increment(1);
             None
@@ -346,21 +364,15 @@ async fn serve<A: HttpHandler>(
     remote: SocketAddr,
     connection_auth: ConnectionAuth,
 ) {
-    let Serving { handler, encryption, limits, mut stage, alive } = serving;
-    let stream = match &encryption {
-        None => MaybeTls::Plain(stream),
-        Some(encryption) => {
-            let opened = tokio::select! {
-                opened = open(stream, encryption, &limits, remote) => opened,
-                // The client has not sent a request yet, so none is lost.
-                _ = stage.wait_for(|stage| *stage >= Stage::Finishing) => None,
-            };
-            let Some(stream) = opened else { return };
-            stream
-        }
+    let Serving { handler, encryption, handshakes, limits, mut stage, alive } = serving;
+    let opened = tokio::select! {
+        biased;
+        opened = open(stream, encryption.as_ref(), &handshakes, &limits, remote) => opened,
+        // The client has not sent a request yet, so none is lost.
+        _ = stage.wait_for(|stage| *stage >= Stage::Finishing) => None,
     };
+    let Some((stream, socket)) = opened else { return };
     let is_encrypted = stream.is_encrypted();
-    let speaks_http2 = stream.speaks_http2();
     let holder = stream.holder();
     let role =
         encryption.as_ref().zip(holder).and_then(|(encryption, it)| encryption.tls.role_of(&it));
@@ -369,16 +381,16 @@ async fn serve<A: HttpHandler>(
     }
     let caller = Caller { address: remote, is_encrypted, role };
     let is_refused = !is_encrypted && encryption.is_some_and(|encryption| encryption.is_required);
-    let activity = Arc::new(Activity::new(speaks_http2));
+    let activity = Arc::new(Activity::default());
     let io = WatchedIo::new(stream, activity.clone());
     // Each request increments a single reference count, which no other connection contends for.
     let shared = Arc::new((handler, activity.clone(), stage.clone(), connection_auth));
     let service = service_fn(move |mut request: Request<Incoming>| {
         let shared = Arc::clone(&shared);
+        request.extensions_mut().insert(Departure::of_new_request(&socket));
         async move {
             let (handler, activity, stage, connection_auth) = &*shared;
             let _in_progress = activity.begin();
-            as_http1(&mut request);
             let response = if is_refused {
                 with_connection_close(handler.tls_required_response(TLS_REQUIRED_MESSAGE))
             } else {
@@ -390,19 +402,22 @@ async fn serve<A: HttpHandler>(
             if response.status().is_success() {
                 connection_auth.record_success();
             }
-            let is_last = !speaks_http2 && *stage.borrow() > Stage::Serving;
+            let is_last = *stage.borrow() > Stage::Serving;
             Ok::<_, !>(if is_last { with_connection_close(response) } else { response })
         }
     });
     let watch = Watch::new(activity, limits.head, limits.idle);
-    let connection = Connection::new(io, speaks_http2, service);
+    let mut builder = http1::Builder::new();
+    // Without `half_close`, hyper would drop the handler of a client that leaves, even halfway through an operation.
+    builder.half_close(true).max_buf_size(HEAD_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
+    let connection = Box::pin(builder.serve_connection(TokioIo::new(io), service));
     serve_connection(connection, watch, stage, remote).await;
     drop(alive);
 }
 
 /// Runs a connection until it closes or stalls, or the server stops.
 async fn serve_connection<S>(
-    mut connection: Connection<S>,
+    mut connection: Pin<Box<http1::Connection<TokioIo<WatchedIo<TlsIo>>, S>>>,
     mut watch: Watch,
     mut stage: watch::Receiver<Stage>,
     remote: SocketAddr,
@@ -410,7 +425,6 @@ async fn serve_connection<S>(
     S: HttpService<Incoming, ResBody = Body, Error = !> + Send,
     S::Future: Send + 'static,
 {
-    let speaks_http2 = matches!(connection, Connection::Http2 { .. });
     let mut ticks = tokio::time::interval(watch.period());
     ticks.tick().await;
     loop {
@@ -435,13 +449,11 @@ async fn serve_connection<S>(
         match next_stage {
             None => match watch.check() {
                 ConnectionStatus::Active => {}
-                ConnectionStatus::Idle => connection.finish(),
+                ConnectionStatus::Idle => connection.as_mut().graceful_shutdown(),
                 ConnectionStatus::Stuck(reason) => break record_slow_client(remote, reason),
             },
-            // HTTP/2 closes a connection with a GOAWAY frame, which loses no request either.
-            Some(Stage::Ending) if speaks_http2 => connection.finish(),
             Some(Stage::Serving | Stage::Ending | Stage::Closed) => {}
-            Some(Stage::Finishing) => connection.finish(),
+            Some(Stage::Finishing) => connection.as_mut().graceful_shutdown(),
             Some(Stage::Dropping) => break,
         }
     }

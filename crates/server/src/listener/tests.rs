@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 pub(super) struct Paths {
     pub(super) arrived: Notify,
     pub(super) go_on: Notify,
+    pub(super) left: Notify,
 }
 
 impl HttpHandler for Paths {
@@ -20,7 +21,7 @@ impl HttpHandler for Paths {
         caller: Caller,
         connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
-        match request.uri().path() {
+        match request.uri().clone().path() {
             "/panic" => panic!("as the test asks"),
             "/wait" => {
                 self.arrived.notify_one();
@@ -35,10 +36,14 @@ impl HttpHandler for Paths {
                 let Caller { is_encrypted, role, .. } = caller;
                 text(StatusCode::OK, format!("encrypted: {is_encrypted}, role: {role:?}"))
             }
-            "/host" => {
-                let host = request.headers().get(header::HOST);
-                let uri = request.uri();
-                text(StatusCode::OK, format!("{host:?} {uri} {:?}", request.version()))
+            "/until-left" => {
+                let (head, _) = request.into_parts();
+                assert!(!has_client_left(&head));
+                self.arrived.notify_one();
+                client_left(&head).await;
+                assert!(has_client_left(&head));
+                self.left.notify_one();
+                text(StatusCode::OK, "left")
             }
             path => text(StatusCode::OK, path.to_owned()),
         }

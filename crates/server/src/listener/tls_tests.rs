@@ -2,8 +2,6 @@
 
 use super::tests::{Paths, get, read_until};
 use super::*;
-use http_body_util::BodyExt as _;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use meridian_client::http::Endpoint;
 use meridian_client::tls::{Authority, Holder, Part, Role, Tls, TlsFiles, Trust};
 use std::path::PathBuf;
@@ -83,40 +81,40 @@ async fn a_plain_request_is_refused_with_a_reason_where_tls_is_required() {
     assert_eq!(secure.ask("/one", None).await, (200, "/one".to_owned()));
 }
 
-#[tokio::test]
-async fn http2_is_agreed_on_and_looks_like_http1() {
-    let secure = Secure::start(true, ListenLimits::default()).await;
+async fn connect_offering(
+    secure: &Secure,
+    protocols: &[&str],
+) -> std::io::Result<MaybeTls<TcpStream>> {
     let stream = TcpStream::connect(secure.server.local()).await.unwrap();
     let (config, cluster) = secure.tls.node_client_config().unwrap();
     let mut config = (*config).clone();
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = tls::connect(stream, Arc::new(config), cluster.server_name()).await.unwrap();
-    assert!(stream.speaks_http2());
-    let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-            .await
-            .unwrap();
-    tokio::spawn(connection);
-    let mut ask = async |path: &str| {
-        let uri = format!("https://db.example{path}");
-        let request = Request::get(uri).body(Full::<Bytes>::default()).unwrap();
-        let answer = sender.send_request(request).await.unwrap();
-        let body = answer.into_body().collect().await.unwrap().to_bytes();
-        String::from_utf8(body.to_vec()).unwrap()
-    };
-    assert_eq!(ask("/host?x=1").await, "Some(\"db.example\") /host?x=1 HTTP/1.1");
-    assert_eq!(ask("/panic").await, "panicked");
-    assert_eq!(ask("/two").await, "/two");
-    let waiting = tokio::spawn({
-        let request = Request::get("https://db/wait").body(Full::<Bytes>::default()).unwrap();
-        let answer = sender.send_request(request);
-        async move { answer.await.unwrap().into_body().collect().await.unwrap().to_bytes() }
-    });
+    config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+    tls::connect(stream, Arc::new(config), cluster.server_name()).await
+}
+
+#[tokio::test]
+async fn only_http1_is_offered() {
+    let secure = Secure::start(true, ListenLimits::default()).await;
+    assert!(connect_offering(&secure, &["h2"]).await.is_err());
+    let mut stream = connect_offering(&secure, &["h2", "http/1.1"]).await.unwrap();
+    stream.write_all(get("/one").as_bytes()).await.unwrap();
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[tokio::test]
+async fn a_handler_learns_that_its_client_has_left_and_is_not_cancelled() {
+    let secure = Secure::start(true, ListenLimits::default()).await;
+    let mut stream = connect_offering(&secure, &[]).await.unwrap();
+    stream.write_all(get("/until-left").as_bytes()).await.unwrap();
     secure.paths.arrived.notified().await;
-    let stopping = tokio::spawn(secure.server.stop(TIME));
-    secure.paths.go_on.notify_one();
-    assert_eq!(waiting.await.unwrap(), "waited", "what is in flight is finished");
-    tokio::time::timeout(TIME, stopping).await.unwrap().unwrap();
+    // Unread bytes are not a departure.
+    stream.write_all(b"GET").await.unwrap();
+    let early = tokio::time::timeout(Duration::from_millis(300), secure.paths.left.notified());
+    assert!(early.await.is_err());
+    stream.shutdown().await.unwrap();
+    tokio::time::timeout(TIME, secure.paths.left.notified()).await.unwrap();
 }
 
 #[tokio::test]

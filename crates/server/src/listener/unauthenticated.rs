@@ -98,6 +98,16 @@ impl ConnectionAuth {
         }
     }
 
+    /// Exempts an unauthenticated connection from eviction while another process verifies its request.
+    pub fn suspend_eviction(&self) -> EvictionSuspension<'_> {
+        let mut connection = None;
+        if !self.is_authenticated() {
+            connection = self.0.tracker.tracked().remove(self.0.number.load(Ordering::Relaxed));
+            self.0.tracker.space.notify_one();
+        }
+        EvictionSuspension { auth: self, connection }
+    }
+
     /// Records a successful response. An unauthenticated connection is then evicted after those
     /// that have had none.
     pub(super) fn record_success(&self) {
@@ -109,6 +119,24 @@ impl ConnectionAuth {
         // The connection may have been evicted in the meantime.
         if let Some(connection) = tracked.remove(number) {
             self.0.number.store(tracked.insert(connection), Ordering::Relaxed);
+        }
+    }
+}
+
+/// When this is dropped, the connection can be evicted again, unless it has been marked as authenticated.
+pub struct EvictionSuspension<'a> {
+    auth: &'a ConnectionAuth,
+    connection: Option<UnauthenticatedConnection>,
+}
+
+impl Drop for EvictionSuspension<'_> {
+    fn drop(&mut self) {
+        if let Some(connection) = self.connection.take()
+            && !self.auth.is_authenticated()
+        {
+            let mut tracked = self.auth.0.tracker.tracked();
+            self.auth.0.number.store(tracked.insert(connection), Ordering::Relaxed);
+            self.auth.0.tracker.space.notify_one();
         }
     }
 }
@@ -274,6 +302,18 @@ mod tests {
         assert_eq!(leaves.try_recv(), Err(TryRecvError::Closed), "nobody told it to end");
         drop(known);
         tracker.space().await;
+    }
+
+    #[tokio::test]
+    async fn eviction_resumes_after_a_request_that_was_not_authenticated() {
+        let tracker = tracker(0, ListenLimits { connections_max: 1, ..ListenLimits::default() });
+        let (connection, mut evicted) = tracker.enter(address(1));
+        let suspension = connection.suspend_eviction();
+        assert!(timeout(Duration::from_millis(20), tracker.space()).await.is_err());
+        assert_eq!(evicted.try_recv(), Err(TryRecvError::Empty));
+        drop(suspension);
+        assert!(timeout(Duration::from_millis(20), tracker.space()).await.is_err());
+        assert_eq!(evicted.try_recv(), Ok(()));
     }
 
     #[tokio::test]

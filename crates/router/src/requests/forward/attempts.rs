@@ -6,27 +6,32 @@
 //! # Invariants
 //!
 //! - A write is sent to one node.
+//! - Every attempt passes the node's admission. Its route is checked and its expiry begins only after all waits.
 //! - A read is not repeated while its response is arriving, because both would share the link.
 //! - All attempts of one call go to the same region.
 //!
-//! Tested by `tests/long_reads.rs`.
+//! Tested by `tests/long_reads.rs` and `tests/overload.rs`.
 
 use crate::RoutingState;
 use crate::Shared;
-use crate::nodes::node::Node;
+use crate::nodes::admission::{Slot, TableKey};
+use crate::nodes::node::{Dispatch, Node};
 use bytes::Bytes;
 use futures_util::future::select_all;
 use http::Response;
 use http::request::Parts;
 use meridian_client::http::{NoResponse, Progress};
+use meridian_routing::admission::Sample;
 use meridian_routing::forwarding::Route;
-use meridian_server::http::target;
+use meridian_server::http::{RETRY_AFTER, WORK, target};
+use meridian_server::listener::{client_left, has_client_left};
 use meridian_server::write_expiry::EXPIRED;
 use std::io::ErrorKind;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 /// How long a read may receive nothing before another node is asked too, in addition to the injected latency.
@@ -35,8 +40,10 @@ const READ_SILENCE_MAX: Duration = Duration::from_millis(1500);
 const RESPONSE_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The maximum number of concurrent attempts of one read. A further attempt replaces the newest.
 const READ_ATTEMPTS_MAX: usize = 3;
-/// A write may take at least this long to reach its node, which includes the handshakes of a new connection.
+/// A write may take at least this long to reach its node.
 const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
+/// The time in which a link of 8 Mbit/s transmits one byte. A large body is slow even if nothing is queued.
+const TIME_PER_BYTE: Duration = Duration::from_micros(1);
 
 /// How an attempt ended.
 pub(super) enum Attempt {
@@ -44,14 +51,26 @@ pub(super) enum Attempt {
     NotSent,
     /// The request was sent, but no response arrived.
     NoResponse,
+    /// The node's admission refused the request, which was not sent.
+    Throttled,
+    /// The request was not sent, because its client left while it waited.
+    ClientLeft,
+    /// The request was not sent, because the routing state or its node's health changed while it waited.
+    Rerouted,
 }
 
 /// A request whose region has been chosen.
+#[derive(Clone, Copy)]
 pub(super) struct Outgoing<'r> {
     pub(super) shared: &'r Shared,
     pub(super) route: Route,
+    /// Has last seen the state in which the route was chosen.
+    pub(super) chosen_in: &'r watch::Receiver<RoutingState>,
     pub(super) head: &'r Parts,
     pub(super) body: &'r Bytes,
+    pub(super) table: TableKey,
+    /// Whether the request has already waited for a failure or a move, and therefore keeps its deadline in a queue.
+    pub(super) is_held: bool,
     pub(super) deadline: Instant,
 }
 
@@ -106,15 +125,19 @@ impl Outgoing<'_> {
                 let unasked = self.shared.pick(region, &asked);
                 let Some(node) = unasked.or_else(|| self.shared.pick(region, &[])) else { break };
                 asked.push(Arc::clone(&node));
-                pending.truncate(READ_ATTEMPTS_MAX - 1);
-                pending.push(self.begin_read(node));
+                // A further attempt must not add to an overload.
+                if !node.admission.has_waiters() {
+                    pending.truncate(READ_ATTEMPTS_MAX - 1);
+                    pending.push(self.begin_read(node));
+                }
                 next_attempt = Instant::now() + self.silence_max();
             }
             let any = select_all(pending.iter_mut().map(|it| &mut it.attempt));
             let result =
                 timeout_at(next_attempt, any).await.map(|(result, index, _)| (result, index));
             match result {
-                Ok((response @ Attempt::Response(_), _)) => return response,
+                Ok((last @ (Attempt::Response(_) | Attempt::ClientLeft), _)) => return last,
+                Ok((Attempt::Throttled, _)) if pending.len() == 1 => return Attempt::Throttled,
                 Ok((_, index)) => {
                     pending.remove(index);
                 }
@@ -127,7 +150,10 @@ impl Outgoing<'_> {
     fn begin_read(&self, node: Arc<Node>) -> Pending<'_> {
         let progress = Progress::default();
         let reported = progress.clone();
-        let attempt = Box::pin(async move { self.send(&node, Some(&reported)).await });
+        let attempt = Box::pin(async move {
+            let chosen_in = self.shared.routing_state.subscribe();
+            Outgoing { chosen_in: &chosen_in, ..*self }.send(&node, Some(&reported)).await
+        });
         Pending { attempt, progress }
     }
 
@@ -138,18 +164,29 @@ impl Outgoing<'_> {
     /// `progress` is `Some` for a read, and `None` for a write.
     async fn send(&self, node: &Arc<Node>, progress: Option<&Progress>) -> Attempt {
         let shared = self.shared;
+        let mut slot = match node.admission.try_enter(self.table) {
+            Some(slot) => slot,
+            None => match Box::pin(self.await_slot(node)).await {
+                Ok(slot) => slot,
+                Err(attempt) => return attempt,
+            },
+        };
         let mut routing_state = shared.routing_state.subscribe();
         let region_failed =
             routing_state.wait_for(|c: &RoutingState| c.failed_region == Some(node.region));
         let may_have_arrived = AtomicBool::new(false);
-        let delay_max = match progress {
-            // A write that is delayed for longer may arrive after a failover.
-            None => shared.config.leave_after.max(WRITE_DELAY_MIN),
-            // A strong read that nobody awaits must not count as proof that a returning region has kept serving.
-            Some(_) => self.deadline.saturating_duration_since(Instant::now()),
+        let mut sent_at = Duration::ZERO;
+        let confirm = || {
+            sent_at = shared.uptime();
+            let is_usable = node.is_healthy() || node.is_draining(sent_at);
+            let has_moved = self.chosen_in.has_changed().unwrap_or(false);
+            if !is_usable || has_moved || has_client_left(self.head) {
+                return None;
+            }
+            let expires = sent_at + self.delay_max(progress);
+            Some(Dispatch { expires, is_throttling: slot.record_sent() })
         };
-        let expires = shared.uptime() + delay_max;
-        let sending = node.send(self.head, self.body.clone(), expires, &may_have_arrived, progress);
+        let sending = node.send(self.head, self.body.clone(), confirm, &may_have_arrived, progress);
         let result = tokio::select! {
             biased;
             sent = timeout_at(self.deadline, sending) => match sent {
@@ -161,9 +198,48 @@ impl Outgoing<'_> {
             () = self.await_failure(node, progress) => Attempt::NoResponse,
         };
         match result {
+            Attempt::Response(mut response) => {
+                let took = shared.uptime().saturating_sub(sent_at);
+                let work = self.take_work(&mut response).unwrap_or(took);
+                let is_throttled = response.headers().contains_key(&RETRY_AFTER);
+                slot.response = Some(Sample { took, work, is_throttled });
+                Attempt::Response(response)
+            }
             Attempt::NoResponse if !may_have_arrived.load(Ordering::Relaxed) => Attempt::NotSent,
             result => result,
         }
+    }
+
+    /// Waits for admission, for as long as the request still belongs to this node.
+    async fn await_slot<'n>(&self, node: &'n Node) -> Result<Slot<'n>, Attempt> {
+        let mut routing_state = self.chosen_in.clone();
+        tokio::select! {
+            biased;
+            _ = routing_state.changed() => Err(Attempt::Rerouted),
+            () = node.node_failed.notified() => Err(Attempt::NotSent),
+            () = sleep_until(self.deadline) => {
+                Err(if node.admission.is_saturated() { Attempt::Throttled } else { Attempt::NotSent })
+            }
+            slot = node.admission.enter(self.table, self.is_held) => slot.ok_or(Attempt::Throttled),
+            () = client_left(self.head) => Err(Attempt::ClientLeft),
+        }
+    }
+
+    /// How long a request that is sent now may take to reach its node.
+    fn delay_max(&self, progress: Option<&Progress>) -> Duration {
+        match progress {
+            // A write that is delayed for longer may arrive after a failover.
+            None => self.shared.config.leave_after.max(WRITE_DELAY_MIN),
+            // A strong read that nobody awaits must not count as proof that a returning region has kept serving.
+            Some(_) => self.deadline.saturating_duration_since(Instant::now()),
+        }
+    }
+
+    /// Removes the node's report from a response, and returns the time that the request would also have taken alone.
+    fn take_work(&self, response: &mut Response<Bytes>) -> Option<Duration> {
+        let micros = response.headers_mut().remove(&WORK)?.to_str().ok()?.parse().ok()?;
+        let bytes = u32::try_from(self.body.len() + response.body().len()).ok()?;
+        Some(Duration::from_micros(micros) + TIME_PER_BYTE * bytes)
     }
 
     fn outcome(&self, node: &Node, sent: Result<Response<Bytes>, NoResponse>) -> Attempt {
@@ -175,6 +251,13 @@ impl Outgoing<'_> {
                     self.shared.selector().record_response(node.region, self.shared.uptime());
                 }
                 Attempt::Response(response)
+            }
+            Err(NoResponse::NotSent(error)) if error.kind() == ErrorKind::Interrupted => {
+                if has_client_left(self.head) {
+                    Attempt::ClientLeft
+                } else {
+                    Attempt::Rerouted
+                }
             }
             Err(NoResponse::NotSent(error)) => {
                 // The node may be healthy but have too many pending connections or handshakes, so the probes decide.

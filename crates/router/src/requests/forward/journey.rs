@@ -7,6 +7,8 @@ use std::borrow::Cow;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journey {
+    /// Whether a node has accepted an earlier request of the same connection.
+    pub(crate) is_authenticated: bool,
     pub(crate) operation: Option<Operation>,
     /// The name or ARN of the table, if the request was parsed for a leader hint.
     pub(crate) leader_table: Option<Bytes>,

@@ -14,7 +14,6 @@ use crate::Shared;
 use crate::tables::is_not_found;
 use bytes::Bytes;
 use http::Response;
-use http::request::Parts;
 use meridian_routing::forwarding::Route;
 use meridian_routing::resending::Resending;
 use meridian_server::http::RESEND_TO;
@@ -27,22 +26,21 @@ pub(crate) fn counter() -> Counter {
 
 /// Returns the response of the last region that responded and has the request's tables.
 pub(super) async fn resend_elsewhere(
-    shared: &Shared,
+    outgoing: Outgoing<'_>,
     refusal: Forwarded,
-    head: &Parts,
-    body: &Bytes,
-    deadline: Instant,
 ) -> Result<Forwarded, ForwardError> {
+    let shared = outgoing.shared;
     let mut resending = Resending::after_refusal_by(refusal.region);
     let mut latest = refusal;
     let mut tried = Vec::new();
-    while Instant::now() < deadline {
+    while Instant::now() < outgoing.deadline {
         let mut regions = candidates(shared, &resending, &latest.response).into_iter();
         let Some(node) = regions.find_map(|region| shared.pick(region, &tried)) else { break };
         // Pinned, because an earlier failover from that region does not concern this request.
         let route = Route::Pinned(node.region);
-        let outgoing = Outgoing { shared, route, head, body, deadline };
-        match outgoing.write(&node).await {
+        let chosen_in = shared.routing_state.subscribe();
+        let resent = Outgoing { route, chosen_in: &chosen_in, ..outgoing };
+        match resent.write(&node).await {
             Attempt::Response(response) => {
                 counter().increment(1);
                 resending.record_response(node.region);
@@ -52,6 +50,9 @@ pub(super) async fn resend_elsewhere(
                 }
             }
             Attempt::NotSent => tried.push(node),
+            Attempt::Rerouted => {}
+            Attempt::Throttled => return Err(ForwardError::Throttled),
+            Attempt::ClientLeft => return Err(ForwardError::ClientLeft),
             Attempt::NoResponse => return Err(ForwardError::Unknown),
         }
     }

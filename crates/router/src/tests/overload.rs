@@ -1,0 +1,132 @@
+//! Admission, and requests whose clients leave.
+
+use super::*;
+use futures_util::future::join_all;
+use meridian_routing::admission::LIMIT_INITIAL;
+use meridian_server::http::{RETRY_AFTER, WORK};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+
+const PUT: &[u8] = b"POST / HTTP/1.1\r\nx-amz-target: D.PutItem\r\ncontent-length: 2\r\n\r\n{}";
+
+/// Only `a0` serves the first region. Its probes are rare, so that they do not raise the limit.
+async fn world() -> World {
+    World::start(|config| {
+        config.regions[0].endpoints.truncate(1);
+        config.probe_interval = Duration::from_secs(1);
+        config.leave_after = Duration::from_secs(4);
+    })
+    .await
+}
+
+async fn send_put(world: &World) -> TcpStream {
+    let mut client = TcpStream::connect(world.router.local()).await.unwrap();
+    client.write_all(PUT).await.unwrap();
+    client
+}
+
+/// Sends requests until one has to wait, and returns their connections.
+async fn fill_gate(world: &World, node: &Node) -> Vec<TcpStream> {
+    let mut clients = Vec::new();
+    while !node.admission.has_waiters() {
+        assert!(clients.len() as u64 <= 2 * LIMIT_INITIAL, "nothing limits the requests");
+        clients.push(send_put(world).await);
+        let admission = &node.admission;
+        while !admission.has_waiters() && admission.in_flight() < clients.len() {
+            tokio::task::yield_now().await;
+        }
+    }
+    clients
+}
+
+#[tokio::test]
+async fn a_queued_write_is_dropped_with_its_client_and_a_sent_one_is_awaited() {
+    let world = world().await;
+    let node = world.router.shared.nodes()[0].clone();
+    let blocked = world.nodes[0].script.request_gate.lock().await;
+    let clients = fill_gate(&world, &node).await;
+    let sent = clients.len() - 1;
+    world.until(|_| world.nodes[0].writes() == sent as u64).await;
+    drop(clients);
+    world.until(|_| !node.admission.has_waiters()).await;
+    assert_eq!(node.admission.in_flight(), sent);
+    drop(blocked);
+    assert_eq!(world.ask("GetItem").await.0, 200);
+    assert_eq!(world.nodes[0].writes(), sent as u64);
+}
+
+#[tokio::test]
+async fn a_queued_write_follows_a_failover_and_expires_from_when_it_is_sent() {
+    let world = world().await;
+    let node = world.router.shared.nodes()[0].clone();
+    let _blocked = world.nodes[0].script.request_gate.lock().await;
+    let _clients = fill_gate(&world, &node).await;
+    world.blackhole(true);
+    world.until(|_| world.nodes[2].writes() + world.nodes[3].writes() > 0).await;
+    let expiry = world.nodes[2..].iter().find_map(|it| *it.script.expiry_ms.lock().unwrap());
+    assert!(expiry.unwrap() >= 4_000);
+}
+
+#[tokio::test]
+async fn a_held_write_is_dropped_with_its_client() {
+    let world = world().await;
+    let script = &world.nodes[0].script;
+    let node = world.router.shared.nodes()[0].clone();
+    let probes = script.probe_gate.lock().await;
+    node.suspend("as the test asks");
+    world.until(|status| status["nodes"][0]["healthy"] == false).await;
+    let client = send_put(&world).await;
+    // The request must be older than one whose client may merely have half-closed.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    drop(client);
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    drop(probes);
+    assert_eq!(world.ask("GetItem").await.0, 200);
+    assert_eq!(world.nodes.iter().map(FakeNode::writes).sum::<u64>(), 0);
+}
+
+#[tokio::test]
+async fn the_excess_is_throttled_on_open_connections_and_never_reaches_the_node() {
+    let world = world().await;
+    let script = &world.nodes[0].script;
+    script.reports_queueing.store(true, Ordering::SeqCst);
+    script.request_delay_ms.store(300, Ordering::SeqCst);
+    let deadline = Instant::now() + TIME;
+    let client = async |_| {
+        let endpoint = Endpoint::new(world.router.local().to_string());
+        let mut served = 0;
+        let mut throttled = 0;
+        while !script.saw_throttling.load(Ordering::SeqCst) {
+            assert!(Instant::now() < deadline, "nothing was throttled");
+            let request = Request::post("/").header("x-amz-target", "D.PutItem");
+            let request = request.body(Full::from("{}")).unwrap();
+            let response = endpoint.call(request, TIME).await.unwrap();
+            let headers = response.headers();
+            assert!(!headers.contains_key("connection") && !headers.contains_key(&WORK));
+            if response.status() == StatusCode::OK {
+                served += 1;
+            } else {
+                assert!(String::from_utf8_lossy(response.body()).contains("#ThrottlingException"));
+                assert_eq!(headers[&RETRY_AFTER], "250");
+                throttled += 1;
+            }
+        }
+        [served, throttled]
+    };
+    let counts = join_all((0..160).map(client)).await;
+    let total = |column: usize| counts.iter().map(|it| it[column]).sum::<u64>();
+    assert!(total(1) > 0);
+    assert_eq!(total(0), world.nodes[0].writes());
+    assert_eq!(world.router.shared.routing_state.borrow().region, 0);
+}
+
+#[tokio::test]
+async fn every_region_has_warm_connections_and_a_late_probe_keeps_them() {
+    let world = world().await;
+    let nodes = world.router.shared.nodes().clone();
+    let is_warm = |node: &Arc<Node>| node.spare_connections() >= warm_connections::CONNECTIONS_MIN;
+    world.until(|_| nodes.iter().all(is_warm)).await;
+    let _probes = world.nodes[0].script.probe_gate.lock().await;
+    world.until(|status| status["nodes"][0]["healthy"] == false).await;
+    assert!(is_warm(&nodes[0]));
+}
