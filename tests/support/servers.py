@@ -4,14 +4,17 @@ The configuration files that it writes must stay valid for the previous release,
 tests start. Pass a newer setting from the test, in `settings` or `node_settings`.
 """
 
+import contextlib
 import itertools
 import json
+import math
 import random
 import subprocess
 import threading
 import time
 from typing import NamedTuple
 
+from support import cpu
 from support.meridian import Failed, call, create_table, free_ports, get, insist, until
 
 NODES = 3
@@ -37,10 +40,12 @@ INDEX = {
 
 
 class Server:
-    """The configuration, log and process of a node or router."""
+    """The configuration, log and process of a node or router. `region` and `endpoint` are for nodes."""
 
-    def __init__(self, kind, path, settings, admin):
+    def __init__(self, kind, path, settings, admin, region=None, endpoint=None):
         self.kind, self.path, self.admin, self.process = kind, path, admin, None
+        self.region = region
+        self.endpoint = endpoint
         with open(f"{path}.toml", "w") as file:
             file.write(settings)
 
@@ -162,8 +167,10 @@ def servers_of(
     folder, shared="", regions=REGIONS[:1], partitions=2, node_settings="", router_settings="", size=NODES
 ):
     """`size` nodes for each region, and a router; `cluster.json` says where they are. All have the `shared`
-    settings."""
-    count = size * len(regions)
+    settings. `size` can also be a dictionary with a number for each region."""
+    sizes = size if isinstance(size, dict) else dict.fromkeys(regions, size)
+    homes = [region for region in regions for _ in range(sizes[region])]
+    count = len(homes)
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3 * count + 2)]
     clients, admins, peers, (listen, listen_admin) = (
         addresses[at : at + count] for at in range(0, len(addresses), count)
@@ -172,7 +179,7 @@ def servers_of(
     for at in range(count):
         settings = f"""{shared}
 node_id = {at + 1}
-region = "{regions[at // size]}"
+region = "{homes[at]}"
 zone = "z{at % NODES + 1}"
 listen_client = "{clients[at]}"
 listen_admin = "{admins[at]}"
@@ -182,15 +189,17 @@ data_dir = "{folder}/data-{at + 1}"
 partitions = {partitions}
 {node_settings}
 """
-        servers.append(Server("serve", f"{folder}/node-{at + 1}", settings, f"http://{admins[at]}"))
+        path = f"{folder}/node-{at + 1}"
+        endpoint = f"http://{clients[at]}"
+        servers.append(Server("serve", path, settings, f"http://{admins[at]}", homes[at], endpoint))
     nodes = [
         {"id": at + 1, "pid": None, "endpoint": f"http://{client}", "admin": f"http://{admin}"}
         for at, (client, admin) in enumerate(zip(clients, admins, strict=True))
     ]
     settings, listed = f'{shared}\nlisten = "{listen}"\nlisten_admin = "{listen_admin}"\n', []
     settings += f"{router_settings}\n"
-    for number, name in enumerate(regions):
-        own = slice(number * size, (number + 1) * size)
+    for name in regions:
+        own = slice(homes.index(name), homes.index(name) + sizes[name])
         settings += f"""[[regions]]
 name = "{name}"
 endpoints = {json.dumps(clients[own])}
@@ -265,35 +274,75 @@ class Cluster(NamedTuple):
         node_settings="",
         router_settings="",
         size=NODES,
+        partitions=2,
+        has_index=True,
+        is_strong=False,
+        cores=None,
     ):
         """Starts a cluster that `held` stops. `settings` is TOML for nodes and router, `node_settings` for
-        the nodes alone, and `router_settings` for the router. Each region has `size` nodes."""
+        the nodes alone, and `router_settings` for the router. Each region has `size` nodes.
+
+        `cores` gives each region a CPU quota, such as `{"r": 0.4}`, and requires root. The nodes then share
+        one core, and the router and the calling thread another, until `held` is closed.
+        """
         shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
         servers, endpoint = servers_of(
             folder,
             f"{settings}\n{shared}",
             regions,
+            partitions,
             node_settings=node_settings,
             router_settings=router_settings,
             size=size,
         )
+        if cores:
+            node_core, client_core = cpu.two_cores()
+            held.enter_context(cpu.on_core(client_core))
         for server in servers:
             held.callback(server.stop)
-            server.start(program)
+            with cpu.on_core(node_core) if cores and server.region else contextlib.nullcontext():
+                server.start(program)
         tools = ["--cluster", f"{folder}/cluster.json"]
         tools += ["--cluster-secret-file", secret_file] if secret_file else []
-        init = [program, "admin", "cluster", "init", "--nodes", str(size * len(regions)), *tools]
+        init = [program, "admin", "cluster", "init", "--nodes", str(len(servers) - 1), *tools]
         until("the cluster is initialized", lambda: subprocess.run(init, capture_output=True).returncode == 0)
         for server in servers:
             until(f"{server.path} is ready", server.is_ready)
         # While the nodes start, the router can briefly prefer another region.
-        with open(f"{folder}/cluster.json") as file:
-            first = json.load(file)["regions"][0]["endpoints"][0]
-        create_table(first, TABLE, **INDEX)
-        for region in regions[1:]:
-            add_replica(first, region)
+        first = servers[0].endpoint
+        create_table(first, TABLE, **(INDEX if has_index else {}))
+        if is_strong:
+            make_strong(servers[:-1])
+        else:
+            for region in regions[1:]:
+                add_replica(first, region)
         until("the router serves the table", lambda: call(endpoint, "DescribeTable", {"TableName": TABLE}))
-        return cls(servers, endpoint, tools)
+        cluster = cls(servers, endpoint, tools)
+        for region, share in (cores or {}).items():
+            held.enter_context(cpu.quota([node.process.pid for node in cluster.nodes(region)], share))
+        return cluster
+
+    def nodes(self, region: str) -> list[Server]:
+        return [server for server in self.servers if server.region == region]
+
+    def kill(self, region: str) -> None:
+        for node in self.nodes(region):
+            node.process.kill()
+
+    def router_status(self) -> dict:
+        """Requires a cluster without a secret."""
+        return json.loads(get(f"{self.servers[-1].admin}/admin/router/status"))
+
+    def replication_lag_s(self, origin: str, region: str) -> float:
+        """The lag of `TABLE` in `region`. It is infinite if no node there receives from `origin`."""
+        labels = (f'table="{TABLE}"', f'origin="{origin}"')
+        lags_ms = [
+            float(line.split()[-1])
+            for node in self.nodes(region)
+            for line in get(f"{node.admin}/metrics").splitlines()
+            if line.startswith("meridian_replication_lag_ms{") and all(label in line for label in labels)
+        ]
+        return max((lag for lag in lags_ms if not math.isnan(lag)), default=math.inf) / 1000
 
     def admin(self, program, *words):
         """Runs `meridian admin`, which must succeed, and returns its last line of JSON."""
@@ -330,3 +379,17 @@ def add_replica(endpoint, region, table=TABLE):
 
     until(f"{region} gets a replica", request)
     until(f"the replica in {region} is active", lambda: status() == "ACTIVE", 120)
+
+
+def make_strong(nodes: list[Server], table: str = TABLE) -> None:
+    """Turns an empty table of the first node's region into a strong table of the regions of all `nodes`."""
+    _, *others = dict.fromkeys(node.region for node in nodes)
+    replicas = [{"Create": {"RegionName": region}} for region in others]
+    update = {"TableName": table, "MultiRegionConsistency": "STRONG", "ReplicaUpdates": replicas}
+    insist(nodes[0].endpoint, "UpdateTable", update)
+
+    def is_strong(node: Server) -> bool:
+        described = call(node.endpoint, "DescribeTable", {"TableName": table})["Table"]
+        return described["TableStatus"] == "ACTIVE" and described.get("MultiRegionConsistency") == "STRONG"
+
+    until(f"{table} is strong", lambda: all(map(is_strong, nodes)), 120)
