@@ -17,7 +17,7 @@ pub use meridian_wire::Operation;
 pub use messages::{
     Signer, error_code, error_message, operation_headers, request, signature_headers,
 };
-pub use outcome::{INVALID_SIGNATURE, Outcome, is_refusal, is_throttling};
+pub use outcome::{INVALID_SIGNATURE, Outcome, Reply, is_refusal, is_throttling};
 pub use regional::RegionalSigner;
 
 use crate::AccessKey;
@@ -111,22 +111,23 @@ impl Client {
         operation: Operation,
         body: &Value,
     ) -> (Outcome, Option<String>) {
-        self.call_within(operation, body, self.timeout).await
+        let reply = self.call_within(operation, body, self.timeout).await;
+        (reply.outcome, reply.region)
     }
 
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// Like [`Client::call_with_region`], with another timeout.
+    /// Performs one operation with the given timeout.
     pub async fn call_within(
         &self,
         operation: Operation,
         body: &Value,
         timeout: Duration,
-    ) -> (Outcome, Option<String>) {
+    ) -> Reply {
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut result = (Outcome::NotSent("the client has no endpoint".to_owned()), None);
+        let mut result = Reply::from(Outcome::NotSent("the client has no endpoint".to_owned()));
         for turn in 0..self.endpoints.len() {
             let endpoint = &self.endpoints[(first + turn) % self.endpoints.len()];
             let body = Bytes::from(body.to_string());
@@ -136,12 +137,12 @@ impl Client {
                 }
                 Signing::Regional(signer) => signer.call(endpoint, operation, body, timeout).await,
             };
-            if !matches!(result.0, Outcome::NotSent(_)) {
+            if !matches!(result.outcome, Outcome::NotSent(_)) {
                 break;
             }
         }
         if let Some(observer) = &self.observer
-            && let Some(code) = result.0.error_code()
+            && let Some(code) = result.outcome.error_code()
         {
             observer(code);
         }

@@ -6,7 +6,7 @@ use super::messages::{Signer, error_code, error_message, request};
 use crate::aws_credentials::PLACEHOLDER_ID;
 use crate::http::{Endpoint, NoResponse, REGION_HEADER};
 use bytes::Bytes;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use meridian_wire::Operation;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -32,6 +32,25 @@ const THROTTLING: [&str; 4] = [
     "RequestLimitExceeded",
     "ThrottlingException",
 ];
+
+/// The header in which an overloaded server asks for a backoff, in milliseconds.
+const RETRY_AFTER_HEADER: &str = "x-amz-retry-after";
+
+/// The outcome of a call, with what the headers of its response say.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Reply {
+    pub outcome: Outcome,
+    /// The region that responded, if that is known.
+    pub region: Option<String>,
+    /// The backoff that the server asks for.
+    pub retry_after: Option<Duration>,
+}
+
+impl From<Outcome> for Reply {
+    fn from(outcome: Outcome) -> Reply {
+        Reply { outcome, region: None, retry_after: None }
+    }
+}
 
 /// How a call ended.
 #[derive(Debug, Clone, PartialEq)]
@@ -82,17 +101,16 @@ pub fn is_throttling(code: &str) -> bool {
     THROTTLING.contains(&code)
 }
 
-/// Also returns the region that responded, if the response names it.
 pub(super) async fn send(
     endpoint: &Endpoint,
     operation: Operation,
     signer: Option<&Signer>,
     body: Bytes,
     timeout: Duration,
-) -> (Outcome, Option<String>) {
+) -> Reply {
     let request = match request(endpoint.host(), operation, signer, body) {
         Ok(request) => request,
-        Err(error) => return (failed("InvalidRequest", error.to_string()), None),
+        Err(error) => return failed("InvalidRequest", error.to_string()).into(),
     };
     match endpoint.call(request, timeout).await {
         Ok(response) => {
@@ -101,11 +119,17 @@ pub(super) async fn send(
             if signer.is_none_or(|signer| signer.key.id == PLACEHOLDER_ID) {
                 outcome = with_signing_hint(outcome);
             }
-            (outcome, region.map(str::to_owned))
+            let retry_after = retry_after(response.headers());
+            Reply { outcome, region: region.map(str::to_owned), retry_after }
         }
-        Err(NoResponse::NotSent(reason)) => (Outcome::NotSent(reason.to_string()), None),
-        Err(NoResponse::Unknown(reason)) => (Outcome::Unknown(reason.to_string()), None),
+        Err(NoResponse::NotSent(reason)) => Outcome::NotSent(reason.to_string()).into(),
+        Err(NoResponse::Unknown(reason)) => Outcome::Unknown(reason.to_string()).into(),
     }
+}
+
+fn retry_after(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER_HEADER)?.to_str().ok()?;
+    text.parse().ok().map(Duration::from_millis)
 }
 
 pub(super) fn failed(code: &str, message: String) -> Outcome {

@@ -12,7 +12,7 @@
 //! Tested by `mod.rs` against a scripted socket, and by `tests/operations/drills/test_monitor_balanced.py`.
 
 use super::messages::Signer;
-use super::outcome::{INVALID_SIGNATURE, NO_CREDENTIALS, Outcome, failed, send};
+use super::outcome::{INVALID_SIGNATURE, NO_CREDENTIALS, Outcome, Reply, failed, send};
 use crate::AccessKey;
 use crate::aws_credentials::{Credentials, REJECTED_KEY};
 use crate::http::Endpoint;
@@ -80,15 +80,15 @@ impl RegionalSigner {
         operation: Operation,
         body: Bytes,
         timeout: Duration,
-    ) -> BoxFuture<'a, (Outcome, Option<String>)> {
+    ) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             let deadline = Instant::now() + timeout;
             let key = match self.keys.key(deadline).await {
                 Ok(key) => key,
-                Err(error) => return (failed(NO_CREDENTIALS, error), None),
+                Err(error) => return failed(NO_CREDENTIALS, error).into(),
             };
             let result = self.call_regions(endpoint, operation, &key, &body, deadline).await;
-            if result.0.error_code().is_some_and(|code| REJECTED_KEY.contains(&code))
+            if result.outcome.error_code().is_some_and(|code| REJECTED_KEY.contains(&code))
                 && let Some(key) = self.keys.replacement(&key, deadline).await
             {
                 return self.call_regions(endpoint, operation, &key, &body, deadline).await;
@@ -104,24 +104,24 @@ impl RegionalSigner {
         key: &AccessKey,
         body: &Bytes,
         deadline: Instant,
-    ) -> (Outcome, Option<String>) {
+    ) -> Reply {
         let first = self.accepted.load(Ordering::Relaxed);
-        let mut result = (Outcome::NotSent("the client has no region".to_owned()), None);
+        let mut result = Reply::from(Outcome::NotSent("the client has no region".to_owned()));
         for turn in 0..self.regions.len() {
             let index = (first + turn) % self.regions.len();
             let signer = Signer { key: key.clone(), region: self.regions[index].clone() };
             let remaining = deadline.saturating_duration_since(Instant::now());
             result = send(endpoint, operation, Some(&signer), body.clone(), remaining).await;
-            if let Outcome::Ok(_) = result.0 {
+            if let Outcome::Ok(_) = result.outcome {
                 // A late response of the previous region must not undo what another call has learned.
                 if index != first {
                     self.accepted.store(index, Ordering::Relaxed);
                 }
                 if self.identifies_region {
-                    result.1.get_or_insert(signer.region);
+                    result.region.get_or_insert(signer.region);
                 }
             }
-            if result.0.error_code() != Some(INVALID_SIGNATURE) {
+            if result.outcome.error_code() != Some(INVALID_SIGNATURE) {
                 break;
             }
         }

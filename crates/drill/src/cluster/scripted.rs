@@ -1,7 +1,9 @@
 //! A mock DynamoDB endpoint for tests, which listens on a real socket.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -12,6 +14,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
+/// The backoff that a throttling endpoint asks for. It exceeds a client's own first backoff.
+pub(crate) const RETRY_AFTER: Duration = Duration::from_millis(1_200);
+
 /// How the endpoint behaves.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Script {
@@ -20,6 +25,8 @@ pub(crate) enum Script {
     InMemoryStore,
     /// The same, but no table has replicas.
     RegionalTables,
+    /// The in-memory store, except that it throttles its first request.
+    ThrottlesFirstRequest,
     /// Accepts connections and never responds.
     Silent,
 }
@@ -31,11 +38,16 @@ pub(crate) async fn serve(script: Script) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let store = Store::default();
+    let has_responded = Arc::new(AtomicBool::new(false));
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
             let store = store.clone();
-            let service = service_fn(move |request| respond(script, store.clone(), request));
+            let has_responded = has_responded.clone();
+            let service = service_fn(move |request| {
+                let is_first = !has_responded.swap(true, Ordering::Relaxed);
+                respond(script, store.clone(), is_first, request)
+            });
             let connection = hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(socket), service);
             tokio::spawn(connection);
@@ -47,6 +59,7 @@ pub(crate) async fn serve(script: Script) -> String {
 async fn respond(
     script: Script,
     store: Store,
+    is_first: bool,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, !> {
     if matches!(script, Script::Silent) {
@@ -55,6 +68,13 @@ async fn respond(
     let target = request.headers()["x-amz-target"].to_str().unwrap().to_owned();
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let body: Value = serde_json::from_slice(&body).unwrap();
+    if matches!(script, Script::ThrottlesFirstRequest) && is_first {
+        let error = json!({ "__type": "x#ThrottlingException" });
+        let response = Response::builder()
+            .status(400)
+            .header("x-amz-retry-after", RETRY_AFTER.as_millis().to_string());
+        return Ok(response.body(Full::new(error.to_string().into())).unwrap());
+    }
     let (status, mut response) = operate(&mut store.lock().unwrap(), &target, &body);
     let is_global = body["TableName"] == "orders" && !matches!(script, Script::RegionalTables);
     if is_global && target.ends_with("DescribeTable") {

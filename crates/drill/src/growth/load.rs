@@ -18,14 +18,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::args::GrowthArgs;
-use crate::workload::items;
 use crate::workload::pacer::Pacer;
 use crate::workload::record::{
     CallStatus, Clock, ItemRequest, Key, Nanos, PendingCall, Record, Write,
 };
+use crate::workload::{backoff, items};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
-/// The attempts and the first backoff of boto3's default retry policy for DynamoDB.
+/// The attempts and the first backoff of boto3's retry mode `legacy` for DynamoDB. Throttling has a longer backoff.
 const ATTEMPTS: u32 = 10;
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// Timeout for one attempt.
@@ -203,13 +203,15 @@ impl Writer {
         let mut attempt = 1;
         let mut in_doubt = false;
         loop {
-            let outcome = self.client.call(operation, body).await;
+            let reply = self.client.call_within(operation, body, self.client.timeout()).await;
+            let pause = backoff::after_throttling(&reply, attempt);
+            let outcome = reply.outcome;
             if attempt == ATTEMPTS || !is_retryable(&outcome) {
                 return (outcome, in_doubt);
             }
             in_doubt |= matches!(outcome, Outcome::Unknown(_));
             self.history.retries += 1;
-            tokio::time::sleep(FIRST_BACKOFF * (1 << (attempt - 1))).await;
+            tokio::time::sleep(pause.unwrap_or(FIRST_BACKOFF * (1 << (attempt - 1)))).await;
             attempt += 1;
         }
     }

@@ -150,7 +150,7 @@ impl GlobalTable<'_> {
 }
 
 async fn call(replica: &Replica<'_>, operation: Operation, body: &Value) -> Outcome {
-    replica.client.call_within(operation, body, CALL_TIMEOUT).await.0
+    replica.client.call_within(operation, body, CALL_TIMEOUT).await.outcome
 }
 
 fn state_of(table: &Value, region: &str) -> String {

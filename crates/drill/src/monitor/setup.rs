@@ -155,7 +155,7 @@ pub(super) async fn check_same_store(
     // No monitor's id is as large, so this is no marker of a running monitor.
     let key = json!({ "pk": { "S": lag::marker_key(rand::random_range(1 << 16..u64::MAX)) } });
     let put = json!({ "TableName": name, "Item": key });
-    let written = ingress.call_within(Operation::PutItem, &put, CALL_TIMEOUT).await.0;
+    let written = ingress.call_within(Operation::PutItem, &put, CALL_TIMEOUT).await.outcome;
     let get = json!({ "TableName": name, "Key": key, "ConsistentRead": true });
     let mut is_absent_everywhere = !has_failed(&written);
     for region in &cluster.regions {
@@ -207,13 +207,13 @@ async fn call_while(
     is_transient: impl Fn(&Outcome) -> bool,
 ) -> Outcome {
     for _ in 1..ATTEMPTS {
-        let outcome = client.call_within(operation, body, CALL_TIMEOUT).await.0;
+        let outcome = client.call_within(operation, body, CALL_TIMEOUT).await.outcome;
         if !is_transient(&outcome) {
             return outcome;
         }
         tokio::time::sleep(BACKOFF).await;
     }
-    client.call_within(operation, body, CALL_TIMEOUT).await.0
+    client.call_within(operation, body, CALL_TIMEOUT).await.outcome
 }
 
 /// Whether a region has the table.

@@ -13,17 +13,20 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
-use crate::workload::items;
 use crate::workload::load::Writers;
 use crate::workload::record::{CallStatus, Clock, ItemRequest, Key, PendingCall, Record};
-use meridian_client::dynamo::{Client, Operation, Outcome};
+use crate::workload::{backoff, items};
+use meridian_client::dynamo::{Client, Operation, Outcome, Reply};
 
 /// Items of one BatchWriteItem; DynamoDB's limit.
 const BATCH_ITEMS_MAX: usize = 25;
 /// Maximum attempts to write one batch, and the backoff between attempts.
 const ATTEMPTS: u32 = 200;
 const BACKOFF: Duration = Duration::from_millis(100);
+/// No attempt to write a batch begins after this time.
+const BATCH_TIME_MAX: Duration = Duration::from_mins(2);
 /// The timeout of one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -107,8 +110,9 @@ impl BatchWriter {
         mut actions: Vec<(Key, Action)>,
     ) -> anyhow::Result<Vec<Record>> {
         let mut records = Vec::new();
-        for _ in 0..ATTEMPTS {
-            let calls = self.send(endpoint, &actions).await;
+        let deadline = Instant::now() + BATCH_TIME_MAX;
+        for attempt in 1..=ATTEMPTS {
+            let (calls, reply) = self.send(endpoint, &actions).await;
             let done: BTreeSet<Key> = calls
                 .iter()
                 .filter(|call| call.status == CallStatus::Ok)
@@ -119,13 +123,17 @@ impl BatchWriter {
             if actions.is_empty() {
                 return Ok(records);
             }
-            tokio::time::sleep(BACKOFF).await;
+            let pause = backoff::after_throttling(&reply, attempt).unwrap_or(BACKOFF);
+            if Instant::now() + pause >= deadline {
+                break;
+            }
+            tokio::time::sleep(pause).await;
         }
         anyhow::bail!("{} items of table {} cannot be written", actions.len(), self.table)
     }
 
     /// Sends one batch; each item's write is a call of its own.
-    async fn send(&self, endpoint: &Client, actions: &[(Key, Action)]) -> Vec<Record> {
+    async fn send(&self, endpoint: &Client, actions: &[(Key, Action)]) -> (Vec<Record>, Reply) {
         let request: Vec<(Key, ItemRequest)> = actions
             .iter()
             .map(|(key, action)| match action {
@@ -137,9 +145,10 @@ impl BatchWriter {
             request.iter().map(|&(key, request)| self.request(key, request)).collect();
         let body = json!({ "RequestItems": { self.table.as_str(): requests } });
         let started = self.clock.now();
-        let outcome = endpoint.call(Operation::BatchWriteItem, &body).await;
+        let reply =
+            endpoint.call_within(Operation::BatchWriteItem, &body, endpoint.timeout()).await;
         let ended = self.clock.now();
-        let status = |key: Key| match &outcome {
+        let status = |key: Key| match &reply.outcome {
             Outcome::Ok(response) if unprocessed_keys(response).contains(&key) => {
                 CallStatus::Failed
             }
@@ -151,7 +160,8 @@ impl BatchWriter {
             PendingCall::unscheduled(self.client, key, request, started)
                 .complete(status(key).into(), ended)
         };
-        request.into_iter().map(call).collect()
+        let calls = request.into_iter().map(call).collect();
+        (calls, reply)
     }
 
     fn request(&self, key: Key, request: ItemRequest) -> Value {

@@ -4,16 +4,19 @@
 //! # Invariants
 //!
 //! - Reads here are strongly consistent.
+//! - Each batch of keys, and each page of a scan, is read or has failed by a deadline.
 //!
-//! Tested through `load.rs` against a scripted endpoint.
+//! Tested below and through `load.rs`, against a scripted endpoint.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::measure::rpo_rto::Contents;
+use crate::workload::backoff;
 use crate::workload::record::{CallResult, CallStatus, ItemRequest, Key, ReportedContent, Write};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
@@ -22,8 +25,8 @@ const BATCH_KEYS_MAX: usize = 100;
 /// A read fails after this many attempts.
 const READ_ATTEMPTS: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// A read also fails once its timeout has been doubled beyond this.
-const READ_TIMEOUT_MAX: Duration = Duration::from_secs(64);
+/// A read also fails after this time, unless the client's own timeout is longer.
+const READ_TIME_MAX: Duration = Duration::from_mins(1);
 /// The number of concurrent batches.
 const BATCHES_PARALLEL: usize = 8;
 
@@ -170,14 +173,12 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
     let texts: Vec<Value> = keys.iter().map(|key| json!({"pk": {"S": key.to_string()}})).collect();
     let mut request = json!({ table.as_str(): { "Keys": texts, "ConsistentRead": true } });
     let mut found = Vec::new();
+    let deadline = read_deadline(&client);
     for _ in 0..READ_ATTEMPTS {
-        let response = read_with_retries(
-            &client,
-            Operation::BatchGetItem,
-            &json!({ "RequestItems": request }),
-        )
-        .await
-        .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
+        let body = json!({ "RequestItems": request });
+        let response = read_with_retries(&client, Operation::BatchGetItem, &body, deadline)
+            .await
+            .with_context(|| format!("cannot read {} keys of {table}", keys.len()))?;
         let items = response.get("Responses").and_then(|tables| tables.get(&table));
         let items = items.and_then(Value::as_array).into_iter().flatten();
         found.extend(items.filter_map(|item| Some((key_of(item)?, write_of(item)?))));
@@ -185,23 +186,35 @@ async fn read_batch(client: std::sync::Arc<Client>, table: String, keys: Vec<Key
             Some(Value::Object(rest)) if !rest.is_empty() => request = Value::Object(rest.clone()),
             Some(_) | None => return Ok(found),
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        if Instant::now() + RETRY_INTERVAL >= deadline {
+            break;
+        }
+        sleep(RETRY_INTERVAL).await;
     }
     anyhow::bail!("cannot read {} keys of {table}: some remain unprocessed", keys.len())
 }
 
-/// Repeats a read until it succeeds. Each attempt that times out doubles the timeout; otherwise the abandoned
-/// attempts would keep an overloaded cluster too slow to complete any.
+fn read_deadline(client: &Client) -> Instant {
+    Instant::now() + READ_TIME_MAX.max(client.timeout())
+}
+
+/// Repeats a read until it succeeds or `deadline` has passed. Each attempt that times out doubles the timeout;
+/// otherwise the abandoned attempts would keep an overloaded cluster too slow to complete any.
 async fn read_with_retries(
     client: &Client,
     operation: Operation,
     body: &Value,
+    deadline: Instant,
 ) -> anyhow::Result<Value> {
     let mut timeout = client.timeout();
     let mut attempts = 0;
     loop {
-        let began = tokio::time::Instant::now();
-        let error = match client.call_within(operation, body, timeout).await.0 {
+        let began = Instant::now();
+        let remaining = deadline.saturating_duration_since(began);
+        let reply = client.call_within(operation, body, timeout.min(remaining)).await;
+        attempts += 1;
+        let pause = backoff::after_throttling(&reply, attempts).unwrap_or(RETRY_INTERVAL);
+        let error = match reply.outcome {
             Outcome::Ok(response) => return Ok(response),
             Outcome::Failed { code, body } => format!("{code}: {body}"),
             Outcome::NotSent(error) => format!("NotSent: {error:?}"),
@@ -210,13 +223,12 @@ async fn read_with_retries(
         if began.elapsed() >= timeout {
             timeout *= 2;
         }
-        attempts += 1;
         anyhow::ensure!(
-            attempts < READ_ATTEMPTS && timeout <= READ_TIMEOUT_MAX.max(client.timeout()),
+            attempts < READ_ATTEMPTS && Instant::now() + pause < deadline,
             "{}: {error}",
             operation.name()
         );
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        sleep(pause).await;
     }
 }
 
@@ -241,13 +253,40 @@ pub async fn scan(client: &Client, table: &str) -> anyhow::Result<Contents> {
 
 /// Reads one page of a Scan, with retries.
 pub async fn scan_page(client: &Client, body: &Value) -> anyhow::Result<Value> {
-    read_with_retries(client, Operation::Scan, body).await
+    read_with_retries(client, Operation::Scan, body, read_deadline(client)).await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::scripted::{RETRY_AFTER, Script, serve};
     use tokio::io::AsyncWriteExt as _;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_from_a_silent_endpoint_fails_at_its_deadline() {
+        let client = Client::new(&serve(Script::Silent).await).unwrap();
+        let began = Instant::now();
+        read(&client.into(), "t", &[Key::Pool(1)].into()).await.unwrap_err();
+        assert!(began.elapsed() <= READ_TIME_MAX + RETRY_INTERVAL, "{:?}", began.elapsed());
+    }
+
+    #[tokio::test]
+    async fn a_throttled_read_is_repeated_when_the_server_allows_it() {
+        let url = serve(Script::ThrottlesFirstRequest).await;
+        let client = Client::with_timeout(&url, Duration::from_secs(30)).unwrap();
+        let began = Instant::now();
+        read(&client.into(), "t", &[Key::Pool(1)].into()).await.unwrap();
+        assert!(began.elapsed() >= RETRY_AFTER, "{:?}", began.elapsed());
+    }
+
+    #[tokio::test]
+    async fn a_throttled_write_has_certainly_failed() {
+        let url = serve(Script::ThrottlesFirstRequest).await;
+        let client = Client::with_timeout(&url, Duration::from_secs(30)).unwrap();
+        let call = Call { table: "t", key: Key::Pool(1), item_bytes: 0 };
+        let put = ItemRequest::Put(Write { client: 0, sequence: 1 });
+        assert_eq!(perform(&client, &call, put, &[]).await.status, CallStatus::Failed);
+    }
 
     #[tokio::test]
     async fn keys_are_read_from_an_endpoint_that_is_slower_than_the_timeout() {

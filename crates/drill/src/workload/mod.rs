@@ -1,5 +1,6 @@
 //! The load that a drill generates, and the record of each call.
 
+pub(crate) mod backoff;
 pub(crate) mod counters;
 pub mod items;
 pub mod load;
