@@ -33,7 +33,8 @@ use crate::scenario::{Scenario, Workload, chaos};
 use crate::trials::context::{POOL_KEYS, TrialContext};
 use crate::trials::{node_loss, region_trial, transactions, user_workload};
 use crate::unattended::{self, Impact};
-use crate::workload::load::Writers;
+use crate::workload::connection_pool::pool_size;
+use crate::workload::load::{LATENCY_LIMIT, Writers};
 use crate::workload::record::Clock;
 use crate::workload::user_command::{CommandGuard, UserCommand};
 use crate::workload::{rpo_limit, table};
@@ -42,8 +43,6 @@ use crate::workload::{rpo_limit, table};
 const REGIONS: [&str; 3] = ["us-east-1", "eu-west-1", "ap-northeast-1"];
 /// Shortest wait for the cluster to be healthy before a trial.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The default of `--p99-limit`.
-const LATENCY_LIMIT: Duration = Duration::from_millis(500);
 
 /// `home` is the region of the steps that name none.
 pub async fn run(
@@ -380,11 +379,17 @@ impl Trials for ScenarioTrials<'_> {
 
 fn settings(context: &TrialContext) -> Vec<(String, String)> {
     let LoadSettings { trials, rate, clients, hot_percent, update_rate, .. } = context.load;
+    let mut client_setting = format!("{clients}, 1 s timeout, no retries");
+    // A client of the transactions has only one call in flight.
+    if context.scenario.workload != Workload::Transactions {
+        let places = pool_size(2.0 * rate / f64::from(clients), context.latency_limit);
+        client_setting += &format!(", at most {places} calls in flight each");
+    }
     let settings = [
         ("region", context.home.clone()),
         ("trials", trials.to_string()),
         ("load", format!("{rate} writes/s and {rate} reads/s, open loop")),
-        ("clients", format!("{clients}, 1 s timeout, no retries")),
+        ("clients", client_setting),
         ("hot writes", format!("{hot_percent} %")),
         ("table", context.table.clone()),
     ];

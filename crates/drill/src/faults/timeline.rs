@@ -23,10 +23,10 @@ use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, first_disturbance, worst
 use crate::safety::departures::Departure;
 use crate::scenario::{Action, Operation, Routing, Step};
 use crate::trials::context::TrialContext;
+use crate::workload::connection_pool::CALL_TIME_MAX;
 use crate::workload::counters::Periods;
 use crate::workload::load::retry;
 use crate::workload::record::{Nanos, Record, nanos};
-use meridian_client::dynamo::CALL_TIMEOUT;
 
 /// Longest time for which a fault that lasts until recovery is probed for its effect.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -462,7 +462,7 @@ impl<'a> Timeline<'a> {
         let deadline = Instant::now() + self.context.args.recovery_timeout;
         loop {
             // Calls that were due before this time have all ended.
-            let until = self.context.clock.now().saturating_sub(nanos(CALL_TIMEOUT) + 100 * MS);
+            let until = self.context.clock.now().saturating_sub(nanos(CALL_TIME_MAX) + 100 * MS);
             if self.log().rto(&records(), until, rule).is_some() || Instant::now() >= deadline {
                 return;
             }

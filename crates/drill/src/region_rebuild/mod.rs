@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use meridian_client::cluster_file::Cluster;
-use meridian_client::dynamo::CALL_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 pub use args::RegionRebuildArgs;
@@ -34,6 +33,7 @@ use crate::report::{Environment, Objectives, Report, Trial, TrialReport, buckets
 use crate::restore::bulk::{Action, BatchWriter};
 use crate::restore::scan;
 use crate::verify;
+use crate::workload::connection_pool::CALL_TIME_MAX;
 use crate::workload::load::{Load, Mix, Profile, Writers, retry};
 use crate::workload::record::{CallStatus, Clock, Key, Nanos, Record, nanos};
 use crate::workload::table;
@@ -199,7 +199,7 @@ impl RebuildTrials<'_> {
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let rto = loop {
             // Calls that were due before this time have all ended.
-            let until = clock.now().saturating_sub(nanos(CALL_TIMEOUT + POLL_INTERVAL));
+            let until = clock.now().saturating_sub(nanos(CALL_TIME_MAX + POLL_INTERVAL));
             let rto = recovery(&load.records(), milestones.t0, until, &rule);
             if rto.is_some() || Instant::now() >= deadline {
                 break rto;

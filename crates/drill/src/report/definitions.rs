@@ -23,7 +23,7 @@ updates_stranded: Writes of counters that the failback listed as stranded. Succe
 rpo_ms_drill_table: The RPO of the drill's own writes, as its clients measured it.
 rpo_ms_user_tables: The RPO of the stranded writes of application tables. No client of the drill saw them, so their times come from their versions, and T0 from the wall clock of the drill's host.
 workload_exit_status: The exit status of the command of --workload, or 128 plus the signal that ended it. It is not measured if the drill's own SIGTERM ended it.
-failed: Requests that certainly had no effect. The clients do not retry.
+failed: Requests that certainly had no effect, including those that were throttled or found their client's pool full. The clients do not retry.
 unknown: Requests that timed out or lost their connection, and may or may not have had an effect.
 gap_ms_max: The longest time without a successful response, for any one client or partition, from T0 until the healing begins. It can exceed the RTO, because it includes that client's pauses and its wait for a request that timed out.
 regions_equal: All regions, replicas and global indexes hold the same data at the end.

@@ -140,6 +140,7 @@ impl TrialContext {
         let load = Load::start_with(
             self.clock,
             &profile,
+            self.latency_limit,
             || self.client(&cluster.router, CALL_TIMEOUT),
             &self.writers,
             self.trial_seed(trial),

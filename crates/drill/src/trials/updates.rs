@@ -13,6 +13,7 @@ use crate::faults::timeline::{Timeline, TrialLog};
 use crate::measure::lost_updates::{LostUpdates, lost_updates};
 use crate::report::{TrialReport, count_of};
 use crate::trials::context::TrialContext;
+use crate::workload::connection_pool::ConnectionPool;
 use crate::workload::counters::{Counter, CounterLoad, KEY_PREFIX, Update, Updater};
 use crate::workload::load::retry;
 use crate::workload::record::CallStatus;
@@ -28,15 +29,16 @@ pub fn start(
     context: &TrialContext,
     timeline: &Timeline<'_>,
 ) -> anyhow::Result<Option<CounterLoad>> {
+    let rate = context.load.update_rate;
     let updater = Updater {
         clock: context.clock,
         client: context.client(&context.cluster()?.router, CALL_TIMEOUT)?,
+        pool: ConnectionPool::new(rate, context.latency_limit),
         table: context.table.clone(),
         periods: timeline.periods.clone(),
         has_transactions: !context.args.consistency.is_strong()
             || context.survey.feature_level.allows(Feature::StrongTransactions),
     };
-    let rate = context.load.update_rate;
     Ok((rate > 0.0).then(|| CounterLoad::start(updater, rate)))
 }
 

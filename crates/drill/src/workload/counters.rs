@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use crate::workload::connection_pool::ConnectionPool;
 use crate::workload::pacer::Pacer;
 use crate::workload::record::{CallStatus, Clock, Nanos};
 use meridian_client::dynamo::{Client, Operation, Outcome};
@@ -109,6 +110,7 @@ impl Periods {
 pub struct Updater {
     pub clock: Clock,
     pub client: Client,
+    pub pool: ConnectionPool,
     pub table: String,
     pub periods: Periods,
     /// False for a strong table below feature level 5. An increment then replaces each transaction.
@@ -146,14 +148,14 @@ async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()
     let mut requests = JoinSet::new();
     let mut updates = Vec::new();
     for request in PATTERN.into_iter().cycle() {
-        tokio::select! {
+        let intended = tokio::select! {
             biased;
             _ = &mut stopped => break,
-            _ = pacer.tick() => {}
-        }
+            intended = pacer.tick() => intended,
+        };
         let updater = Arc::clone(&updater);
         let last_values = Arc::clone(&last_values);
-        requests.spawn(async move { updater.perform(request, &last_values).await });
+        requests.spawn(async move { updater.perform(request, intended, &last_values).await });
         while let Some(ended) = requests.try_join_next() {
             updates.extend(ended.into_iter().flatten());
         }
@@ -163,9 +165,30 @@ async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()
 }
 
 impl Updater {
-    async fn perform(&self, request: Request, last_values: &LastValues) -> Vec<Update> {
-        let period = self.periods.current(self.clock.now());
+    async fn perform(
+        &self,
+        request: Request,
+        intended: Nanos,
+        last_values: &LastValues,
+    ) -> Vec<Update> {
+        let place = self.pool.place(self.clock.instant(intended).into()).await;
+        let now = self.clock.now();
+        let period = self.periods.current(now);
         let counter = |slot| Counter { period, slot };
+        if place.is_none() {
+            let failed = |slot| Update {
+                counter: counter(slot),
+                status: CallStatus::Failed,
+                value: None,
+                ended: now,
+            };
+            return match request {
+                Request::Transaction(slots) if self.has_transactions => slots.map(failed).to_vec(),
+                Request::Increment(slot)
+                | Request::CompareAndSet(slot)
+                | Request::Transaction([slot, _]) => vec![failed(slot)],
+            };
+        }
         match request {
             Request::Transaction(slots) if self.has_transactions => {
                 let counters = slots.map(counter);

@@ -1,12 +1,13 @@
 //! Open-loop load through one endpoint, recorded call by call.
 //!
 //! Each client begins its calls at fixed times, regardless of earlier calls, and writes and reads
-//! in turn. Latency counts from the intended start.
+//! in turn. Latency counts from the intended start. A call that gets no place in its client's
+//! [pool](ConnectionPool) has failed.
 //!
 //! # Invariants
 //!
 //! - Every write has a unique value, even across the trials of a drill.
-//! - No call is repeated.
+//! - No call is repeated. A throttled call has failed, and does not delay later calls.
 //!
 //! Tested below against a scripted endpoint. The evaluation of the records is tested by `rpo_rto/tests.rs`.
 
@@ -20,6 +21,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::workload::connection_pool::ConnectionPool;
 use crate::workload::items::{self, Call};
 use crate::workload::pacer::Pacer;
 use crate::workload::record::{
@@ -31,6 +33,9 @@ use meridian_client::dynamo::Client;
 const HOT_SLOTS: u16 = 4;
 /// Keys that a client remembers to read again.
 const RECENT_KEYS_MAX: usize = 64;
+
+/// The default of `--p99-limit`.
+pub const LATENCY_LIMIT: Duration = Duration::from_millis(500);
 
 /// Time between two attempts of [`retry`].
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
@@ -129,13 +134,14 @@ impl Load {
         writers: &Arc<Writers>,
         seed: u64,
     ) -> anyhow::Result<Load> {
-        Load::start_with(clock, profile, || Client::new(url), writers, seed)
+        Load::start_with(clock, profile, LATENCY_LIMIT, || Client::new(url), writers, seed)
     }
 
-    /// Like [`Load::start`], with the caller's clients.
+    /// Like [`Load::start`], with the caller's clients. Their pools suffice for latencies up to `latency_limit`.
     pub fn start_with(
         clock: Clock,
         profile: &Profile,
+        latency_limit: Duration,
         new_client: impl Fn() -> anyhow::Result<Client>,
         writers: &Arc<Writers>,
         seed: u64,
@@ -145,6 +151,7 @@ impl Load {
         let mut records = Vec::new();
         // The rate applies to writes and to reads.
         let pacer = Pacer::new(clock, 2.0 * profile.rate);
+        let client_calls_per_s = 2.0 * profile.rate / f64::from(profile.clients);
         for number in 0..profile.clients {
             let client_records = Records::default();
             records.push(client_records.clone());
@@ -152,10 +159,11 @@ impl Load {
                 number,
                 clock,
                 profile: profile.clone(),
-                dynamo: Arc::new(new_client()?),
+                dynamo: new_client()?,
+                pool: ConnectionPool::new(client_calls_per_s, latency_limit),
                 writers: writers.clone(),
                 records: client_records,
-                recent: Arc::default(),
+                recent: Mutex::default(),
             };
             let random = StdRng::seed_from_u64(seed ^ u64::from(number));
             clients.spawn(client.run(
@@ -194,16 +202,16 @@ impl Load {
     }
 }
 
-#[derive(Clone)]
 struct LoadClient {
     number: u16,
     clock: Clock,
     profile: Profile,
-    dynamo: Arc<Client>,
+    dynamo: Client,
+    pool: ConnectionPool,
     writers: Arc<Writers>,
     records: Records,
     /// Keys that this client wrote lately.
-    recent: Arc<Mutex<VecDeque<Key>>>,
+    recent: Mutex<VecDeque<Key>>,
 }
 
 impl LoadClient {
@@ -267,10 +275,14 @@ impl LoadClient {
     }
 
     async fn perform(self: Arc<Self>, key: Key, request: ItemRequest, intended: Nanos) {
+        let place = self.pool.place(self.clock.instant(intended).into()).await;
         let pending =
             PendingCall { client: self.number, key, request, intended, started: self.clock.now() };
         let call = Call { table: &self.profile.table, key, item_bytes: self.profile.item_bytes };
-        let result = items::perform(&self.dynamo, &call, request, &self.profile.regions).await;
+        let result = match place {
+            Some(_) => items::perform(&self.dynamo, &call, request, &self.profile.regions).await,
+            None => CallStatus::Failed.into(),
+        };
         let record = pending.complete(result, self.clock.now());
         self.update_known_content(&record);
         self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
@@ -331,8 +343,8 @@ pub async fn retry<T>(
 mod tests {
     use super::*;
     use crate::cluster::scripted::{Script, serve};
+    use crate::workload::connection_pool::{PLACE_TIMEOUT, pool_size};
     use crate::workload::record::nanos;
-    use meridian_client::dynamo::CALL_TIMEOUT;
 
     fn profile(mix: Mix) -> Profile {
         Profile {
@@ -363,8 +375,8 @@ mod tests {
         writes.sort_unstable();
         writes.dedup();
         assert_eq!(writes.len(), all);
-        // On a busy machine a call can time out, but none fails sooner.
-        let timed_out = |one: &Record| one.ended - one.started >= nanos(CALL_TIMEOUT);
+        // On a busy machine a call can time out or find the pool full, but none fails sooner.
+        let timed_out = |one: &Record| one.latency() >= nanos(PLACE_TIMEOUT);
         assert!(records.iter().all(|one| one.status == CallStatus::Ok || timed_out(one)));
         assert!(records.iter().all(|one| one.started >= one.intended));
     }
@@ -379,6 +391,23 @@ mod tests {
         intended.sort_unstable();
         // 400 calls a second: a hundred of them span a quarter of a second although none answered.
         assert!(intended[99] - intended[0] < 300_000_000);
+    }
+
+    #[tokio::test]
+    async fn a_stall_fills_the_pool_and_the_other_calls_fail() {
+        let records = records(Mix::OwnKeys { hot_percent: 0 }, Script::Silent, 600).await;
+        let mut sent = records.clone();
+        sent.retain(|call| call.client == 0 && call.status == CallStatus::Unknown);
+        for call in &sent {
+            let is_in_flight =
+                |other: &&Record| (other.started..other.ended).contains(&call.started);
+            let in_flight = sent.iter().filter(is_in_flight).count();
+            assert!(in_flight <= pool_size(100.0, LATENCY_LIMIT), "{in_flight}");
+        }
+        let failed =
+            Vec::from_iter(records.iter().filter(|call| call.status == CallStatus::Failed));
+        assert!(!failed.is_empty());
+        assert!(failed.iter().all(|call| call.latency() >= nanos(PLACE_TIMEOUT)));
     }
 
     #[tokio::test]

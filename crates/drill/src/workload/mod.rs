@@ -1,6 +1,7 @@
 //! The load that a drill generates, and the record of each call.
 
 pub(crate) mod backoff;
+pub(crate) mod connection_pool;
 pub(crate) mod counters;
 pub mod items;
 pub mod load;
