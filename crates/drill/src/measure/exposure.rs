@@ -64,6 +64,10 @@ pub struct Observer<'a, 'context> {
     previous: Option<PreviousRegion>,
     /// The writes that were missing at the last read of a cut, by the time of their acknowledgement.
     missing: BTreeMap<Nanos, (Key, Write)>,
+    /// Whether the responses before the steps named their region.
+    has_named_regions: bool,
+    /// A client of each node, by region. They keep their connections between reads.
+    node_clients: Vec<Vec<Arc<Client>>>,
     /// Each failed read makes the next one use another node.
     failed_reads: Cell<usize>,
     observed: FailoverObservations,
@@ -84,6 +88,11 @@ impl<'a, 'context> Observer<'a, 'context> {
             .max_by_key(|call| (call.region.is_some(), call.ended))
             .and_then(|call| call.region);
         let serving = (seen.unwrap_or(u8::try_from(listed.unwrap_or(0))?), 0);
+        let mut node_clients = Vec::new();
+        for region in &cluster.regions {
+            let clients = region.endpoints.iter().map(|url| Client::new(url).map(Arc::new));
+            node_clients.push(clients.collect::<anyhow::Result<_>>()?);
+        }
         Ok(Observer {
             context,
             cluster,
@@ -92,6 +101,8 @@ impl<'a, 'context> Observer<'a, 'context> {
             serving,
             previous: None,
             missing: BTreeMap::new(),
+            has_named_regions: seen.is_some(),
+            node_clients,
             failed_reads: Cell::new(0),
             observed: FailoverObservations::default(),
         })
@@ -163,6 +174,9 @@ impl<'a, 'context> Observer<'a, 'context> {
         let elsewhere = elsewhere.filter(|call| call.region != lingering);
         if let Some(first) = elsewhere.min_by_key(|call| call.ended) {
             return Some((first.region?, first.ended, self.context.clock.now()));
+        }
+        if self.has_named_regions {
+            return None;
         }
         // Routers of earlier versions name no region.
         let done = self.find_event(|event| event.is_outage && event.ended.is_none())?.done?;
@@ -324,10 +338,10 @@ impl<'a, 'context> Observer<'a, 'context> {
         region: usize,
         keys: &BTreeSet<Key>,
     ) -> anyhow::Result<Option<Contents>> {
-        let endpoints = &self.cluster.regions[region].endpoints;
-        let url = endpoints.get(self.failed_reads.get() % endpoints.len().max(1));
-        let client = Arc::new(Client::new(url.context("the region has no endpoint")?)?);
-        let read = items::read(&client, &self.context.table, keys);
+        let clients = &self.node_clients[region];
+        let client = clients.get(self.failed_reads.get() % clients.len().max(1));
+        let client = client.context("the region has no endpoint")?;
+        let read = items::read(client, &self.context.table, keys);
         let visible = tokio::time::timeout(CUT_READ_TIMEOUT, read).await.ok().and_then(Result::ok);
         self.failed_reads.update(|count| count + usize::from(visible.is_none()));
         Ok(visible)

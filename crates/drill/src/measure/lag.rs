@@ -7,7 +7,7 @@
 //! - The region that accepted the write is polled like the others, and returns the marker immediately. A sample is the
 //!   longest delay among the regions that return the marker.
 //!
-//! Tested by `rehearsal.rs`. The selection of samples is tested below.
+//! Tested by `rehearsal.rs`. The selection of samples and the delay of the first read are tested below.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,6 +29,8 @@ const MARKER_PERIOD: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(4);
 /// Interval between polls of a region that does not respond.
 const UNREACHABLE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of markers whose arrival determines the delay of the next marker's first read.
+const ARRIVALS_MAX: usize = 8;
 /// The maximum number of pending markers. The oldest and the newest are kept.
 const MARKERS_MAX: usize = 64;
 /// Samples that are kept; older ones are dropped.
@@ -185,6 +187,31 @@ async fn write_markers(
     }
 }
 
+/// Saves the reads of a marker that cannot have arrived yet, which would otherwise be a large share of a drill's load.
+#[derive(Default)]
+struct RecentArrivals {
+    /// The age at which each recent marker was last seen missing, or zero if its first read found it. Unlike the
+    /// measured lag, this is never more than the true lag, so a delay cannot sustain itself.
+    missing_ages: VecDeque<Nanos>,
+}
+
+impl RecentArrivals {
+    fn record(&mut self, missing_age: Nanos) {
+        self.missing_ages.push_back(missing_age);
+        if self.missing_ages.len() > ARRIVALS_MAX {
+            self.missing_ages.pop_front();
+        }
+    }
+
+    /// The age at which the next marker is first read.
+    fn first_read_age(&self) -> Nanos {
+        if self.missing_ages.len() < ARRIVALS_MAX {
+            return 0;
+        }
+        self.missing_ages.iter().min().map_or(0, |age| age / 4 * 3)
+    }
+}
+
 struct MarkerReader {
     clock: Clock,
     /// The index of the region in the cluster file.
@@ -199,10 +226,18 @@ impl MarkerReader {
     async fn run(self, mut markers: broadcast::Receiver<Marker>) {
         let mut pending: VecDeque<Marker> = VecDeque::new();
         let mut node = 0;
+        let mut arrivals = RecentArrivals::default();
+        let mut previous_read_began: Nanos = 0;
         loop {
             if pending.is_empty() {
                 match markers.recv().await {
-                    Ok(marker) => pending.push_back(marker),
+                    Ok(marker) => {
+                        pending.push_back(marker);
+                        let first_read = marker.written + arrivals.first_read_age();
+                        if first_read > self.clock.now() {
+                            tokio::time::sleep_until(self.clock.instant(first_read).into()).await;
+                        }
+                    }
                     Err(broadcast::error::RecvError::Lagged(_)) => {}
                     Err(broadcast::error::RecvError::Closed) => return,
                 }
@@ -214,8 +249,13 @@ impl MarkerReader {
                 pending.remove(1);
             }
             let Some(client) = self.clients.get(node % self.clients.len().max(1)) else { return };
+            let read_began = self.clock.now();
             match self.read_marker(client).await {
                 Some(visible) => {
+                    for marker in pending.iter().filter(|marker| marker.number <= visible) {
+                        arrivals.record(previous_read_began.saturating_sub(marker.written));
+                    }
+                    previous_read_began = read_began;
                     let age = Duration::from_nanos(self.record_arrivals(&mut pending, visible));
                     tokio::time::sleep((age / 10).clamp(POLL_INTERVAL, UNREACHABLE_POLL_INTERVAL))
                         .await;
@@ -265,6 +305,24 @@ impl MarkerReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_read_precedes_every_recent_arrival() {
+        let mut arrivals = RecentArrivals::default();
+        arrivals.record(4_000);
+        assert_eq!(arrivals.first_read_age(), 0, "one slow marker is no evidence");
+        for _ in 1..ARRIVALS_MAX {
+            arrivals.record(100);
+        }
+        assert_eq!(arrivals.first_read_age(), 75);
+        // The lag has fallen below the delay.
+        for missing_age in [0].into_iter().chain([40; ARRIVALS_MAX - 1]) {
+            arrivals.record(missing_age);
+            assert_eq!(arrivals.first_read_age(), 0);
+        }
+        arrivals.record(40);
+        assert_eq!(arrivals.first_read_age(), 30);
+    }
 
     #[test]
     fn a_marker_that_the_fault_overtook_says_nothing_of_the_steady_state() {
