@@ -4,6 +4,7 @@
 mod bystander;
 mod client_region;
 mod load_balancer;
+mod overload;
 mod plant;
 mod world;
 

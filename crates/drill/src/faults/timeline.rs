@@ -23,6 +23,7 @@ use crate::measure::rpo_rto::{MS, RecoveryRule, SECOND, first_disturbance, worst
 use crate::safety::departures::Departure;
 use crate::scenario::{Action, Operation, Routing, Step};
 use crate::trials::context::TrialContext;
+use crate::trials::recovery::Recovery;
 use crate::workload::connection_pool::CALL_TIME_MAX;
 use crate::workload::counters::Periods;
 use crate::workload::load::retry;
@@ -457,14 +458,21 @@ impl<'a> Timeline<'a> {
     }
 
     /// Waits until the calls that `records` returns show a recovery, or `--recovery-timeout` has passed.
-    pub async fn await_recovery(&self, records: impl Fn() -> Vec<Record>, rule: &RecoveryRule) {
+    pub async fn await_recovery(
+        &self,
+        records: impl Fn() -> Vec<Record>,
+        rule: &RecoveryRule,
+    ) -> Recovery {
         self.context.progress.step("waiting for recovery");
         let deadline = Instant::now() + self.context.args.recovery_timeout;
         loop {
             // Calls that were due before this time have all ended.
             let until = self.context.clock.now().saturating_sub(nanos(CALL_TIME_MAX) + 100 * MS);
-            if self.log().rto(&records(), until, rule).is_some() || Instant::now() >= deadline {
-                return;
+            if self.log().rto(&records(), until, rule).is_some() {
+                return Recovery::Observed;
+            }
+            if Instant::now() >= deadline {
+                return Recovery::TimedOut;
             }
             sleep(RECOVERY_POLL_INTERVAL).await;
         }

@@ -43,6 +43,8 @@ pub struct FailoverObservations {
     pub elsewhere: BTreeSet<Key>,
     /// From T0 until the first response from another region, for the slowest failover.
     pub failover: Option<Nanos>,
+    /// Why the exposure of a failover lacks some keys, so that the RPO is only a lower bound.
+    pub rpo_gap: Option<String>,
 }
 
 /// A region that may still serve some clients of a load balancer.
@@ -108,15 +110,15 @@ impl<'a, 'context> Observer<'a, 'context> {
         })
     }
 
-    /// Observes until `steps` has ended. A read that has begun is completed.
-    pub async fn during(
+    /// Observes until `steps` has ended. A read that has begun is completed, or abandoned at its deadline.
+    pub async fn during<T>(
         mut self,
-        steps: impl Future<Output = anyhow::Result<()>>,
-    ) -> anyhow::Result<FailoverObservations> {
+        steps: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<(T, FailoverObservations)> {
         let is_over = Cell::new(false);
-        let steps = async { steps.await.map(|()| is_over.set(true)) };
-        tokio::try_join!(steps, self.watch(&is_over))?;
-        Ok(self.observed)
+        let steps = async { steps.await.inspect(|_| is_over.set(true)) };
+        let (result, ()) = tokio::try_join!(steps, self.watch(&is_over))?;
+        Ok((result, self.observed))
     }
 
     async fn watch(&mut self, is_over: &Cell<bool>) -> anyhow::Result<()> {
@@ -220,6 +222,8 @@ impl<'a, 'context> Observer<'a, 'context> {
         } else {
             Client::new(&self.cluster.router)?
         });
+        let read_time = self.context.args.recovery_timeout.max(CUT_READ_TIMEOUT);
+        let deadline = tokio::time::Instant::now() + read_time;
         // The newest writes are the likeliest to be missing, and survivors soon relay to each other what they have.
         for is_recent in [true, false] {
             let covered = calls.iter().filter(|call| {
@@ -229,7 +233,21 @@ impl<'a, 'context> Observer<'a, 'context> {
                 .map(|call| call.key)
                 .filter(|key| !exposure.visible.contains_key(key))
                 .collect();
-            exposure.visible.extend(items::read(&client, &self.context.table, &unread).await?);
+            let read = items::read(&client, &self.context.table, &unread);
+            let failure = match tokio::time::timeout_at(deadline, read).await {
+                Ok(Ok(visible)) => {
+                    exposure.visible.extend(visible);
+                    continue;
+                }
+                Ok(Err(error)) => format!("({error:#})"),
+                Err(_) => format!("within {read_time:?}"),
+            };
+            self.observed.rpo_gap = Some(format!(
+                "the writes of {} could not be read in {} {failure}",
+                self.region_name(region),
+                self.region_name(to)
+            ));
+            break;
         }
         let absent: BTreeSet<Key> = exposure
             .visible

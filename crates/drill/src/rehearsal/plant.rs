@@ -42,6 +42,9 @@ pub(super) enum Plant {
     GradualBalancer,
     /// The load balancer alternates between the regions.
     SpreadingBalancer,
+    /// After the failover, the router throttles every batch and most other requests. The failback is refused for as long
+    /// as the load lasts.
+    OverloadedSurvivor,
     /// The drill's access key is denied this operation.
     Denies(&'static str),
 }

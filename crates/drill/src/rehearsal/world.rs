@@ -37,6 +37,8 @@ const FAILOVER_DELAY: Duration = Duration::from_millis(300);
 const FAILBACK_DELAY: Duration = Duration::from_millis(300);
 /// How long [`Plant::GradualBalancer`] uses both regions.
 const GRADUAL_MOVE_TIME: Duration = Duration::from_secs(1);
+/// [`Plant::OverloadedSurvivor`] stays overloaded for this long after a read of the load.
+const OVERLOAD_TIME: Duration = Duration::from_secs(1);
 /// The application's stranded write is this much older than the mock cluster.
 const APPLICATION_LAG_MS: u128 = 5_000;
 
@@ -80,6 +82,9 @@ pub(super) struct World {
     moved_at: Option<Instant>,
     evacuated_at: Option<Instant>,
     balanced_requests: usize,
+    /// The requests that the router has received under overload, and the time of the load's last read among them.
+    overload_requests: usize,
+    overloaded_at: Option<Instant>,
     /// The response that [`Plant::LosesFailbackResponse`] has withheld.
     lost_response: Option<Failback>,
 }
@@ -126,6 +131,8 @@ impl World {
             evacuated_at: None,
             lost_response: None,
             balanced_requests: 0,
+            overload_requests: 0,
+            overloaded_at: None,
         };
         let world = Arc::new(Mutex::new(world));
         let process = Bystander::start();
@@ -172,6 +179,22 @@ impl World {
 
     pub(super) fn epoch(world: &Shared) -> u64 {
         lock(world).regions[0].epoch
+    }
+
+    /// Whether the router throttles this request.
+    fn throttles(&mut self, operation: &str) -> bool {
+        if self.plant != Plant::OverloadedSurvivor || self.routed == 0 {
+            return false;
+        }
+        if operation == "GetItem" {
+            self.overloaded_at = Some(Instant::now());
+        }
+        self.overload_requests += 1;
+        operation == "BatchGetItem" || !self.overload_requests.is_multiple_of(3)
+    }
+
+    fn is_overloaded(&self) -> bool {
+        self.overloaded_at.is_some_and(|time| time.elapsed() < OVERLOAD_TIME)
     }
 
     fn is_redundant(&self) -> bool {
@@ -332,6 +355,7 @@ impl World {
                 self.lost_response = Some(self.restore(name));
                 Value::Null
             }
+            ["admin", "region", _, "restore"] if self.is_overloaded() => Value::Null,
             ["admin", "region", name, "restore"] => self.restore(name).to_json(),
             ["admin", "region", name, "evacuate"] => self.evacuate(name).to_json(),
             ["admin", "conflicts", _] => json!({ "conflicts": [] }),
@@ -619,6 +643,9 @@ async fn answer(
                 }
                 .to_json(),
             )
+        }
+        Role::Router if lock(&world).throttles(operation) => {
+            (400, json!({ "__type": "x#ThrottlingException" }))
         }
         Role::Router if lock(&world).is_redundant() => lock(&world).operate(0, operation, &body),
         Role::Router => {

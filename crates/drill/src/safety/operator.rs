@@ -15,7 +15,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use futures_util::future::join_all;
 use meridian_admin::calls::Call;
 use meridian_admin::drill_claims::{ChangedByOthers, unrestored_write_regions_warning};
@@ -38,7 +38,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a node to serve again.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Timeout for `--stop-node` and `--start-node`.
+/// Timeout for a command that stops or starts a node.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// How a cluster is reached.
@@ -289,7 +289,9 @@ impl Operator {
             }
             None if cluster.control.is_some() => {
                 let words = ["admin", "node", "start", &node.to_string()];
-                process::run_meridian(&self.access.file, &words).await.map(drop)
+                let start = process::run_meridian(&self.access.file, &words);
+                let started = tokio::time::timeout(COMMAND_TIMEOUT, start).await;
+                started.context("the playground does not respond")?.map(drop)
             }
             None => Err(anyhow!("start it by hand, or give --start-node COMMAND")),
         }

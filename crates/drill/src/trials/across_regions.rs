@@ -58,6 +58,13 @@ impl CrossRegionClients {
         Ok(CrossRegionClients { loads, led_percent: await_leaders(context).await? })
     }
 
+    /// Stops starting calls.
+    pub fn stop(&self) {
+        for load in &self.loads {
+            load.stop();
+        }
+    }
+
     pub async fn finish(self) -> Option<CrossRegionResult> {
         let calls = join_all(self.loads.into_iter().map(Load::finish)).await;
         (!calls.is_empty())

@@ -140,16 +140,16 @@ impl ApplicationTables {
     }
 
     /// After the steps, waits for the recovery of the drill's own load, and then for that of the tables that are
-    /// expected to fail over. Both share `--recovery-timeout`.
-    pub async fn await_recovery(
+    /// expected to fail over. Both share `--recovery-timeout`. Returns the result of `load_recovery`.
+    pub async fn await_recovery<T>(
         &self,
         context: &TrialContext,
         timeline: &Timeline<'_>,
-        load_recovery: impl Future<Output = ()>,
-    ) {
+        load_recovery: impl Future<Output = T>,
+    ) -> T {
         let since = context.clock.now();
         let deadline = Instant::now() + context.args.recovery_timeout;
-        load_recovery.await;
+        let of_load = load_recovery.await;
         let exemptions = self.expectations.exemptions(&Impact::of(context, &timeline.log()));
         let have_recovered = || {
             self.prober.tracks().all(|(table, track)| match exemptions.contains_key(table) {
@@ -158,6 +158,7 @@ impl ApplicationTables {
             })
         };
         await_until(deadline, have_recovered).await;
+        of_load
     }
 
     /// Stops probing, and judges each table.

@@ -7,6 +7,7 @@ pub(crate) mod context;
 mod load_balancer;
 pub(crate) mod node_loss;
 mod pool;
+pub(crate) mod recovery;
 pub(crate) mod region_trial;
 pub(crate) mod transactions;
 mod updates;

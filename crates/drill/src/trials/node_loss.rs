@@ -21,6 +21,7 @@ use crate::trials::application_tables::ApplicationTables;
 use crate::trials::client_region::{self, Presence};
 use crate::trials::context::{POOL_KEYS, TrialContext};
 use crate::trials::pool::{self, CONDITIONAL_PERCENT};
+use crate::trials::recovery::Recovery;
 use crate::trials::region_trial::partitions_of;
 use crate::verify;
 use crate::workload::items;
@@ -91,9 +92,13 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let rule = context.recovery_rule(load_share(&partition_of_key, target.partition));
     let load_recovery = timeline
         .await_recovery(|| load.records().into_iter().filter(is_on_target).collect(), &rule);
-    tables.await_recovery(context, &timeline, load_recovery).await;
+    let recovery = tables.await_recovery(context, &timeline, load_recovery).await;
     let presence = Presence::check(context, &load.records(), &timeline.log())?;
-    let log = timeline.heal().await?;
+    if recovery == Recovery::TimedOut {
+        load.stop();
+        cross_region_clients.stop();
+    }
+    let log = recovery.explain(timeline.heal().await)?;
     tokio::time::sleep(context.args.cooldown).await;
     let tables = tables.finish(context, &log).await;
     let (records, cross_region_result) = tokio::join!(load.finish(), cross_region_clients.finish());
@@ -103,8 +108,9 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     context.progress.step("checking the history");
     // All writers must have stopped before the regions are compared.
     let found = write_chains.map(WriteChains::finish).unwrap_or_default();
-    let mut report =
-        evaluate_trial(context, records, &log, &partition_of_key, target.partition).await?;
+    let evaluated = evaluate_trial(context, records, &log, &partition_of_key, target.partition);
+    let mut report = recovery.explain(evaluated.await)?;
+    recovery.add_to(&mut report);
     report.findings.extend(found);
     add_user_tables(&log, &context.table, &mut report);
     tables.add_to(&mut report);

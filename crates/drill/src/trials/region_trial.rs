@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - The load runs from before the first step until after the last failback, so that the
-//!   failback is measured too.
+//!   failback is measured too. Only a load that has not [recovered](super::recovery) stops earlier.
 //!
 //! Tested by `rehearsal.rs` on a cluster in memory; the measures by `rpo_rto/tests.rs`.
 
@@ -29,6 +29,7 @@ use crate::trials::application_tables::ApplicationTables;
 use crate::trials::client_region::{self, Presence};
 use crate::trials::context::TrialContext;
 use crate::trials::load_balancer::BalancerWatch;
+use crate::trials::recovery::Recovery;
 use crate::trials::updates;
 use crate::verify;
 use crate::workload::counters::CounterLoad;
@@ -69,13 +70,22 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
         let load_recovery = timeline.await_recovery(|| load.records(), &rule);
         let departures = balancer.as_mut().map(|it| it.await_departures(context, &load, &timeline));
         let recovery = tables.await_recovery(context, &timeline, load_recovery);
-        tokio::join!(recovery, OptionFuture::from(departures));
-        Ok(())
+        let (recovery, _) = tokio::join!(recovery, OptionFuture::from(departures));
+        Ok(recovery)
     };
-    let observed = Observer::new(context, &load, &timeline)?.during(steps).await?;
+    let (recovery, observed) = Observer::new(context, &load, &timeline)?.during(steps).await?;
     let presence = Presence::check(context, &load.records(), &timeline.log())?;
-    let mut log = timeline.heal().await?;
-    if let Some(balancer) = &mut balancer {
+    if recovery == Recovery::TimedOut {
+        load.stop();
+        cross_region_clients.stop();
+        if let Some(counters) = &counters {
+            counters.stop();
+        }
+    }
+    let mut log = recovery.explain(timeline.heal().await)?;
+    if let Some(balancer) = &mut balancer
+        && recovery == Recovery::Observed
+    {
         balancer.await_return(context, &load, &mut log).await;
     }
     tokio::time::sleep(context.args.cooldown).await;
@@ -87,7 +97,8 @@ pub async fn run(context: &mut TrialContext, number: u32) -> anyhow::Result<Tria
     let recorded = TrialRecording { records, log, observed, lags: probe.finish() };
     let finals =
         updates::await_converged_values(context, updates.as_deref().unwrap_or_default()).await;
-    let mut report = evaluate_trial(context, &recorded).await?;
+    let mut report = recovery.explain(evaluate_trial(context, &recorded).await)?;
+    recovery.add_to(&mut report);
     add_user_tables(&recorded.log, &context.table, &mut report);
     tables.add_to(&mut report);
     presence.add_to(&mut report);
@@ -190,6 +201,7 @@ async fn evaluate_trial(
         marks: log.marks(),
         findings,
         unmeasured,
+        rpo_gap: observed.rpo_gap.clone(),
         region: losses.region.map(|index| cluster.regions[usize::from(index)].name.clone()),
         ..TrialReport::default()
     })

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::workload::connection_pool::ConnectionPool;
@@ -122,27 +122,32 @@ type LastValues = Mutex<BTreeMap<Counter, u64>>;
 
 /// A running load. Dropping it cancels its requests.
 pub struct CounterLoad {
-    stop: oneshot::Sender<()>,
+    stop: watch::Sender<bool>,
     task: JoinSet<Vec<Update>>,
 }
 
 impl CounterLoad {
     /// Starts `rate` requests a second, regardless of whether earlier ones have ended.
     pub fn start(updater: Updater, rate: f64) -> CounterLoad {
-        let (stop, stopped) = oneshot::channel();
+        let (stop, stopped) = watch::channel(false);
         let mut task = JoinSet::new();
         task.spawn(run(Arc::new(updater), rate, stopped));
         CounterLoad { stop, task }
     }
 
+    /// Stops starting requests.
+    pub fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
     /// Waits for the requests in flight, and returns all updates.
     pub async fn finish(self) -> Vec<Update> {
-        drop(self.stop);
+        self.stop();
         self.task.join_all().await.concat()
     }
 }
 
-async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()>) -> Vec<Update> {
+async fn run(updater: Arc<Updater>, rate: f64, mut stopped: watch::Receiver<bool>) -> Vec<Update> {
     let mut pacer = Pacer::new(updater.clock, rate);
     let last_values = Arc::new(LastValues::default());
     let mut requests = JoinSet::new();
@@ -150,7 +155,7 @@ async fn run(updater: Arc<Updater>, rate: f64, mut stopped: oneshot::Receiver<()
     for request in PATTERN.into_iter().cycle() {
         let intended = tokio::select! {
             biased;
-            _ = &mut stopped => break,
+            _ = stopped.changed() => break,
             intended = pacer.tick() => intended,
         };
         let updater = Arc::clone(&updater);

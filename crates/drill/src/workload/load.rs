@@ -194,9 +194,14 @@ impl Load {
         all
     }
 
+    /// Stops starting calls.
+    pub fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
     /// Stops starting calls, waits for those in flight, and returns all records.
     pub async fn finish(mut self) -> Vec<Record> {
-        self.stop.send_replace(true);
+        self.stop();
         while self.clients.join_next().await.is_some() {}
         self.records()
     }
