@@ -3,6 +3,7 @@
 pub(crate) mod simulated;
 
 use crate::Shared;
+use crate::nodes::admission::TableKey;
 use crate::requests::forward::{ForwardError, Forwarded, forward};
 use crate::requests::regional::{self, RegionMismatchMonitor};
 use crate::requests::streams;
@@ -10,6 +11,7 @@ use crate::tables::TableUnavailable;
 use crate::traffic::{self, Tally};
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -19,7 +21,7 @@ use meridian_base::limits;
 use meridian_routing::admission::RefusalPace;
 use meridian_routing::forwarding::Route;
 use meridian_server::http::{
-    JSON_1_0, LEADER, Protocol, REGION, RETRY_AFTER, TARGET, tls_required_response,
+    JSON_1_0, LEADER, Protocol, REGION, RETRY_AFTER, TARGET, target, tls_required_response,
 };
 use meridian_server::listener::{
     Caller, ConnectionAuth, HttpHandler, HttpResponse, with_connection_close,
@@ -30,7 +32,8 @@ use meridian_server::responses::{
     REQUEST_ID, RequestBody, RequestIds, is_health_check, read_body, text,
 };
 use meridian_server::traces::Sampler;
-use meridian_wire::ApiError;
+use meridian_wire::arn::table_name;
+use meridian_wire::{ApiError, Operation};
 use metrics::{Counter, Histogram, counter, histogram};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -170,7 +173,10 @@ impl RouterEdge {
             Ok(route) => {
                 let address = Origin::from(caller).address;
                 let mut tally = Tally::begin(shared, *route, protocol, &head, &body, address);
-                tally.journey.is_authenticated = is_authenticated;
+                // Anyone could otherwise take more turns by inventing the names of tables.
+                if is_authenticated {
+                    tally.journey.queue = table_key(&head, &body).unwrap_or_default();
+                }
                 let result =
                     forward(shared, *route, protocol, &mut head, &body, &mut tally.journey).await;
                 tally.end(&result);
@@ -258,6 +264,11 @@ impl RouterEdge {
         response.headers_mut().insert(REQUEST_ID.clone(), id);
         response
     }
+}
+
+fn table_key(head: &Parts, body: &[u8]) -> Option<TableKey> {
+    let table = traffic::first_table(Operation::from_target(target(head))?, body)?;
+    Some(TableKey::of(table_name(&table)))
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {

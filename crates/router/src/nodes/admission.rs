@@ -10,12 +10,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Identifies a table in the queue, by a hash of its name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Identifies a table in the queue, by a hash of its name. Requests whose table is not known share the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TableKey(u32);
 
 impl TableKey {
-    /// Requests that name no table share the key of the empty name.
     pub(crate) fn of(name: &str) -> Self {
         TableKey(crc32fast::hash(name.as_bytes()))
     }

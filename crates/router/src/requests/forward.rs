@@ -17,11 +17,9 @@ pub(crate) use journey::Journey;
 
 use super::reads::{is_eventual_read, is_read};
 use super::{regional, table_routes};
-use crate::nodes::admission::TableKey;
 use crate::nodes::node::Node;
 use crate::steering::handover;
 use crate::tables::{self, CheckedRequest, MissingTableAction, TableUnavailable};
-use crate::traffic::first_table;
 use crate::{RoutingState, Shared};
 use attempts::{Attempt, Outgoing};
 use bytes::Bytes;
@@ -35,7 +33,6 @@ use meridian_routing::forwarding::{
 };
 use meridian_server::http::{FENCING, HOLD, LEADER, Protocol, RESEND_TO, target};
 use meridian_server::listener::client_left;
-use meridian_wire::arn::table_name;
 use meridian_wire::{ApiError, Operation};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -108,7 +105,6 @@ struct PendingRequest<'r> {
     operation: Option<Operation>,
     /// Set if the request is about one item, whose leader the router may know.
     leader_request: Option<LeaderRequest<'r>>,
-    table: TableKey,
     /// Whether the traffic moved while the request waited for admission.
     was_rerouted: bool,
     deadline: Instant,
@@ -141,12 +137,6 @@ impl<'r> PendingRequest<'r> {
         if let Some(request) = &leader_request {
             journey.record_table(request, body);
         }
-        let table = match &leader_request {
-            // Anyone could otherwise take more turns by inventing names.
-            _ if !journey.is_authenticated => None,
-            Some(request) => Some(request.table.clone()),
-            None => operation.and_then(|operation| first_table(operation, body)),
-        };
         PendingRequest {
             shared,
             head,
@@ -154,7 +144,6 @@ impl<'r> PendingRequest<'r> {
             journey,
             operation,
             leader_request,
-            table: TableKey::of(table_name(&table.unwrap_or_default())),
             was_rerouted: false,
             deadline: Instant::now() + shared.config.request_timeout,
             forwarding: Forwarding::new(route, access, handover::reads_records(&shared.config)),
@@ -274,7 +263,7 @@ impl<'r> PendingRequest<'r> {
             chosen_in: &self.routing_state,
             head: self.head,
             body: self.body,
-            table: self.table,
+            table: self.journey.queue,
             is_held: self.was_rerouted || self.journey.waited_for.is_some(),
             deadline: self.deadline,
         }

@@ -574,28 +574,6 @@ pub fn set_checksum(headers: &mut HeaderMap, checksum: u32) {
     headers.insert(CRC32.clone(), HeaderValue::from(checksum));
 }
 
-fn body_error_response(error: BodyError, kind: &'static str) -> HttpResponse {
-    let response = match error {
-        BodyError::TooLarge => dynamo(StatusCode::PAYLOAD_TOO_LARGE, kind, Bytes::new()),
-        BodyError::Broken => api_error(&ApiError::Serialization(None), kind),
-        BodyError::NoMemory => {
-            let error = ApiError::Throttling(NO_MEMORY_JSON.to_owned(), Vec::new());
-            Protocol::DynamoDb(kind).response(OperationResponse::of(&error))
-        }
-        BodyError::Slow => dynamo(
-            StatusCode::REQUEST_TIMEOUT,
-            kind,
-            Bytes::from_static(BODY_TIMEOUT_JSON.as_bytes()),
-        ),
-    };
-    // The unread rest of the body would be parsed as the next request.
-    with_connection_close(response)
-}
-
-const NO_MEMORY_JSON: &str =
-    "Too many requests are in progress, and there is no memory for this one. Retry later.";
-const BODY_TIMEOUT_JSON: &str = r#"{"__type":"com.amazon.coral.service#RequestTimeoutException","message":"The body of the request did not arrive in time"}"#;
-
 /// DynamoDB's response to a request that is not part of its API.
 fn unknown_operation_response() -> HttpResponse {
     const BODY: &str = "<UnknownOperationException/>\n";

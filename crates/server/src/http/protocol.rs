@@ -1,11 +1,9 @@
 //! The two protocols of a client port, and the form that errors take in each.
 
-use super::{
-    HOLD, JSON_1_0, NO_MEMORY_JSON, OperationResponse, RESEND_TO, RETRY_AFTER, body_error_response,
-    dynamo, sts,
-};
+use super::{HOLD, JSON_1_0, OperationResponse, RESEND_TO, RETRY_AFTER, api_error, dynamo, sts};
 use crate::listener::{HttpResponse, with_connection_close};
 use crate::responses::BodyError;
+use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
 use meridian_wire::ApiError;
@@ -15,6 +13,9 @@ const JSON_PLAIN: &str = "application/json";
 const THROTTLING_ERROR: &str = "ThrottlingException";
 /// In this time, a standing queue has served or refused all the requests that it holds now.
 const RETRY_AFTER_MS: &str = "250";
+const NO_MEMORY_JSON: &str =
+    "Too many requests are in progress, and there is no memory for this one. Retry later.";
+const BODY_TIMEOUT_JSON: &str = r#"{"__type":"com.amazon.coral.service#RequestTimeoutException","message":"The body of the request did not arrive in time"}"#;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
@@ -86,4 +87,22 @@ impl Protocol {
         };
         with_connection_close(self.response(sts::error(status, code, message, id)))
     }
+}
+
+fn body_error_response(error: BodyError, kind: &'static str) -> HttpResponse {
+    let response = match error {
+        BodyError::TooLarge => dynamo(StatusCode::PAYLOAD_TOO_LARGE, kind, Bytes::new()),
+        BodyError::Broken => api_error(&ApiError::Serialization(None), kind),
+        BodyError::NoMemory => {
+            let error = ApiError::Throttling(NO_MEMORY_JSON.to_owned(), Vec::new());
+            Protocol::DynamoDb(kind).response(OperationResponse::of(&error))
+        }
+        BodyError::Slow => dynamo(
+            StatusCode::REQUEST_TIMEOUT,
+            kind,
+            Bytes::from_static(BODY_TIMEOUT_JSON.as_bytes()),
+        ),
+    };
+    // The unread rest of the body would be parsed as the next request.
+    with_connection_close(response)
 }

@@ -1,5 +1,6 @@
 //! What forwarding learns about a request, apart from its response.
 
+use crate::nodes::admission::TableKey;
 use bytes::Bytes;
 use meridian_api::leader_hint::LeaderRequest;
 use meridian_wire::Operation;
@@ -7,8 +8,8 @@ use std::borrow::Cow;
 
 #[derive(Debug, Default)]
 pub(crate) struct Journey {
-    /// Whether a node has accepted an earlier request of the same connection.
-    pub(crate) is_authenticated: bool,
+    /// The queue in which the request waits for admission.
+    pub(crate) queue: TableKey,
     pub(crate) operation: Option<Operation>,
     /// The name or ARN of the table, if the request was parsed for a leader hint.
     pub(crate) leader_table: Option<Bytes>,
