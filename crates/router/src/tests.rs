@@ -249,7 +249,8 @@ fn tolerate_pauses(config: &mut RouterConfig) {
 }
 
 impl World {
-    async fn start(change: impl FnOnce(&mut RouterConfig)) -> Self {
+    /// Returns as soon as the router serves, before it may move to another region.
+    async fn start_unproven(change: impl FnOnce(&mut RouterConfig)) -> Self {
         let mut nodes = Vec::new();
         for name in ["a0", "a1", "b0", "b1"] {
             nodes.push(FakeNode::start(name, "127.0.0.1:0").await);
@@ -258,7 +259,11 @@ impl World {
         change(&mut config);
         let router = Router::start(config.clone()).await.unwrap();
         tokio::time::timeout(TIME, router.ready()).await.unwrap();
-        let world = World { nodes, router, config };
+        World { nodes, router, config }
+    }
+
+    async fn start(change: impl FnOnce(&mut RouterConfig)) -> Self {
+        let world = World::start_unproven(change).await;
         // Every region has proven itself, so that it may be moved to.
         world.until(|s| s["nodes"].as_array().unwrap().iter().all(|n| n["healthy"] == true)).await;
         let shared = &world.router.shared;

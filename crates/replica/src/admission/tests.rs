@@ -207,7 +207,10 @@ async fn under_overload_requests_are_served_or_refused_promptly() {
         results.iter().filter(|(served, waited)| *served == is_served && *waited < wait_max).count()
     };
     assert!(count(true, 110 * MS) > 3_400, "{}", count(true, 110 * MS));
-    assert_eq!(count(true, 260 * MS) + count(false, 300 * MS), results.len());
+    let ended_within = |wait_max| count(true, wait_max) + count(false, wait_max);
+    // At its beginning and its end, the overload looks like a burst, which is not shed.
+    assert!(ended_within(300 * MS) > 11_700);
+    assert_eq!(ended_within(900 * MS), results.len());
 }
 
 #[tokio::test(start_paused = true)]

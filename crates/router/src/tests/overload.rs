@@ -9,7 +9,17 @@ use tokio::net::TcpStream;
 
 const PUT: &[u8] = b"POST / HTTP/1.1\r\nx-amz-target: D.PutItem\r\ncontent-length: 2\r\n\r\n{}";
 
-/// Only `a0` serves the first region. Its probes are rare, so that they do not raise the limit.
+/// Only `a0` serves the first region, and no further probe raises its limit or changes its health.
+async fn world_without_probes() -> World {
+    World::start_unproven(|config| {
+        config.regions[0].endpoints.truncate(1);
+        config.probe_interval = Duration::from_secs(100);
+        config.leave_after = Duration::from_secs(300);
+    })
+    .await
+}
+
+/// Only `a0` serves the first region.
 async fn world() -> World {
     World::start(|config| {
         config.regions[0].endpoints.truncate(1);
@@ -41,7 +51,7 @@ async fn fill_gate(world: &World, node: &Node) -> Vec<TcpStream> {
 
 #[tokio::test]
 async fn a_queued_write_is_dropped_with_its_client_and_a_sent_one_is_awaited() {
-    let world = world().await;
+    let world = world_without_probes().await;
     let node = world.router.shared.nodes()[0].clone();
     let blocked = world.nodes[0].script.request_gate.lock().await;
     let clients = fill_gate(&world, &node).await;
@@ -56,20 +66,24 @@ async fn a_queued_write_is_dropped_with_its_client_and_a_sent_one_is_awaited() {
 }
 
 #[tokio::test]
-async fn a_queued_write_follows_a_failover_and_expires_from_when_it_is_sent() {
-    let world = world().await;
+async fn the_expiry_of_a_queued_write_begins_when_it_is_sent() {
+    let world = world_without_probes().await;
     let node = world.router.shared.nodes()[0].clone();
-    let _blocked = world.nodes[0].script.request_gate.lock().await;
-    let _clients = fill_gate(&world, &node).await;
-    world.blackhole(true);
-    world.until(|_| world.nodes[2].writes() + world.nodes[3].writes() > 0).await;
-    let expiry = world.nodes[2..].iter().find_map(|it| *it.script.expiry_ms.lock().unwrap());
-    assert!(expiry.unwrap() >= 4_000);
+    let script = &world.nodes[0].script;
+    let probed = Instant::now();
+    let blocked = script.request_gate.lock().await;
+    let clients = fill_gate(&world, &node).await;
+    world.until(|_| world.nodes[0].writes() + 1 == clients.len() as u64).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let expiry_min = world.config.leave_after + probed.elapsed();
+    drop(blocked);
+    world.until(|_| world.nodes[0].writes() == clients.len() as u64).await;
+    assert!(u128::from(script.expiry_ms.lock().unwrap().unwrap()) >= expiry_min.as_millis());
 }
 
 #[tokio::test]
 async fn a_held_write_is_dropped_with_its_client() {
-    let world = world().await;
+    let world = world_without_probes().await;
     let script = &world.nodes[0].script;
     let node = world.router.shared.nodes()[0].clone();
     let probes = script.probe_gate.lock().await;

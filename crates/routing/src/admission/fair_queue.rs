@@ -1,6 +1,6 @@
 //! The work in flight and the waiting work, by table.
 //!
-//! A table's queue *stands* from the time at which it is both long and old until it is empty. More work then arrives
+//! A table's queue *stands* from the time at which its work waits too long until it is empty. More work then arrives
 //! than can be served, and in the order of arrival every client would time out just before its response.
 //!
 //! # Invariants
@@ -24,8 +24,8 @@ const SHORT_QUEUE_WAITERS_MAX: usize = 64;
 const STANDING_WAIT: Duration = Duration::from_millis(100);
 /// A standing queue sheds the work that has waited for this long.
 const SHED_AFTER: Duration = Duration::from_millis(250);
-/// Even a short queue serves its newest work first while the oldest has waited for this long.
-const STALE_AFTER: Duration = Duration::from_millis(500);
+/// Even a short queue stands once its oldest work has waited for this long.
+const SHORT_QUEUE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// The period over which the work that enters and leaves the queue is compared.
 const FLOW_PERIOD: Duration = Duration::from_millis(125);
 
@@ -88,13 +88,12 @@ impl<T> Share<T> {
 
     fn update_standing(&mut self, waiting_tables: usize, now: Duration) {
         let is_long = self.waiters() * waiting_tables > SHORT_QUEUE_WAITERS_MAX;
-        self.is_standing |= is_long && self.longest_wait(now) > STANDING_WAIT;
+        let wait_max = if is_long { STANDING_WAIT } else { SHORT_QUEUE_WAIT_MAX };
+        self.is_standing |= self.longest_wait(now) > wait_max;
     }
 
-    fn pop(&mut self, order: Order, now: Duration) -> Option<Waiter<T>> {
-        let is_newest_first = order == Order::NewestFirstIfStanding
-            && (self.is_standing || self.longest_wait(now) > STALE_AFTER);
-        let next = if is_newest_first {
+    fn pop(&mut self, order: Order) -> Option<Waiter<T>> {
+        let next = if self.is_standing && order == Order::NewestFirstIfStanding {
             self.fresh.pop_back().or_else(|| self.held.pop_back())
         } else {
             self.held.pop_front().or_else(|| self.fresh.pop_front())
@@ -225,7 +224,7 @@ impl<K: Copy + Ord, T> FairQueue<K, T> {
         })?;
         let share = self.shares.get_mut(&table)?;
         share.update_standing(self.turns.len(), now);
-        let waiter = share.pop(self.order, now)?;
+        let waiter = share.pop(self.order)?;
         self.flow.advance(now);
         self.flow.admitted += 1;
         share.last_turn = now;

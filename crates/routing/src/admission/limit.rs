@@ -30,6 +30,8 @@ const DELAY_SEVERE: Duration = Duration::from_millis(200);
 const WINDOW_MIN: Duration = Duration::from_millis(50);
 const WINDOW_MAX: Duration = Duration::from_millis(500);
 const WINDOW_SAMPLES_MIN: u32 = 8;
+/// A prompt probe ends a window in which requests have waited for this long without any delayed response.
+const STUCK_AFTER: Duration = Duration::from_millis(200);
 /// How long a node counts as congested after a reduction.
 const CONGESTION_MEMORY: Duration = Duration::from_secs(2);
 /// The path's round trip is that of the fastest probe in the current period and the previous one.
@@ -124,6 +126,10 @@ impl Limit {
         }
         self.round_trips[0] = Some(self.round_trips[0].map_or(took, |fastest| fastest.min(took)));
         self.record_response(Sample { took, work: Duration::ZERO, is_throttled: false }, now);
+        let Window { began, samples, prompt, had_waiters, .. } = self.window;
+        if had_waiters && samples > 0 && prompt == samples && now >= began + STUCK_AFTER + took {
+            self.end_window(now);
+        }
     }
 
     pub(super) fn record_response(&mut self, sample: Sample, now: Duration) {

@@ -191,6 +191,30 @@ fn the_backlog_of_a_failover_does_not_double_the_limit_of_a_saturated_node() {
 }
 
 #[test]
+fn stuck_requests_at_an_idle_node_do_not_hold_up_the_others() {
+    let mut model = Model::new(NEAR);
+    while model.gate.try_enter(BUSY) {
+        model.gate.record_sent();
+    }
+    let counts = model.offer(200, 2);
+    assert!(counts.late == 0 && counts.prompt > 390, "{counts:?}");
+}
+
+#[test]
+fn a_short_queue_of_closed_loop_callers_does_not_starve_its_oldest() {
+    let mut queue = FairQueue::new(Order::NewestFirstIfStanding);
+    let waiter = |ms: u32| Waiter { cost: 1, arrived: ms * MS, is_held: false, turn: () };
+    queue.push(BUSY, waiter(0));
+    let mut refused = 0;
+    for ms in (600..1_000).step_by(10) {
+        queue.push(BUSY, waiter(ms));
+        queue.pop(ms * MS);
+        refused += queue.shed(ms * MS);
+    }
+    assert_eq!((refused, queue.has_waiters()), (1, false));
+}
+
+#[test]
 fn packet_loss_does_not_lower_the_limit() {
     let mut model = Model::new(FAR);
     model.offer(3_000, 3);
@@ -314,7 +338,7 @@ fn queue_of(order: Order, waiters: u32) -> (FairQueue<u8, u32>, Vec<Ticket>) {
 }
 
 #[test]
-fn only_a_standing_or_stale_queue_serves_the_newest_first() {
+fn only_a_standing_queue_serves_the_newest_first() {
     let next = |order, waiters, now_ms| queue_of(order, waiters).0.pop(now_ms * MS).unwrap().1.turn;
     assert_eq!(next(Order::NewestFirstIfStanding, 70, 100), 0);
     assert_eq!(next(Order::NewestFirstIfStanding, 70, 101), 69);
