@@ -28,11 +28,32 @@ impl Recovery {
 
     pub fn add_to(self, report: &mut TrialReport) {
         if self == Recovery::TimedOut {
+            // A recovery just after the timeout has an RTO, which alone would let the trial pass.
+            if report.trial.rto_ms.is_some() {
+                report
+                    .findings
+                    .push("service did not recover within --recovery-timeout".to_owned());
+            }
             report.measures.remove("failback_not_served");
             report.unmeasured.push(
                 "the healing under load, because the load had not recovered and was stopped"
                     .to_owned(),
             );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_just_after_the_timeout_fails_the_trial() {
+        for (recovery, findings) in [(Recovery::Observed, 0), (Recovery::TimedOut, 1)] {
+            let mut report = TrialReport::default();
+            report.trial.rto_ms = Some(20_500.0);
+            recovery.add_to(&mut report);
+            assert_eq!(report.findings.len(), findings);
         }
     }
 }

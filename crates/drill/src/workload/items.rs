@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use crate::measure::rpo_rto::Contents;
-use crate::workload::backoff;
 use crate::workload::record::{CallResult, CallStatus, ItemRequest, Key, ReportedContent, Write};
 use meridian_client::dynamo::{Client, Operation, Outcome};
 
@@ -213,7 +212,8 @@ async fn read_with_retries(
         let remaining = deadline.saturating_duration_since(began);
         let reply = client.call_within(operation, body, timeout.min(remaining)).await;
         attempts += 1;
-        let pause = backoff::after_throttling(&reply, attempts).unwrap_or(RETRY_INTERVAL);
+        // A longer backoff would understate the RPO, because missing writes may arrive meanwhile.
+        let pause = reply.retry_after.unwrap_or_default().max(RETRY_INTERVAL);
         let error = match reply.outcome {
             Outcome::Ok(response) => return Ok(response),
             Outcome::Failed { code, body } => format!("{code}: {body}"),
