@@ -4,9 +4,8 @@ import contextlib
 import os
 import pathlib
 import tempfile
+import unittest
 from collections.abc import Iterable, Iterator
-
-import pytest
 
 from support.meridian import until
 
@@ -18,7 +17,7 @@ def two_cores() -> list[int]:
     """Skips the test if the machine has only one."""
     cores = sorted(os.sched_getaffinity(0))
     if len(cores) < 2:
-        pytest.skip("requires two cores")
+        raise unittest.SkipTest("requires two cores")
     return cores[:2]
 
 
@@ -46,7 +45,7 @@ def own_cgroup() -> pathlib.Path:
             return pathlib.Path(mount_point, os.path.relpath(paths["cpu"], root))
         if kind == "cgroup2" and "cpu" not in paths:
             return pathlib.Path(mount_point, os.path.relpath(paths[""], root))
-    pytest.skip("requires a mounted cgroup file system")
+    raise unittest.SkipTest("requires a mounted cgroup file system")
 
 
 def parent_for_quotas(own: pathlib.Path) -> pathlib.Path:
@@ -57,7 +56,7 @@ def parent_for_quotas(own: pathlib.Path) -> pathlib.Path:
         is_delegating = delegated.exists() and "cpu" in delegated.read_text().split()
         if (is_version_1 or is_delegating) and os.access(cgroup, os.W_OK):
             return cgroup
-    pytest.skip("requires a writable cgroup with the controller cpu")
+    raise unittest.SkipTest("requires a writable cgroup with the controller cpu")
 
 
 def dissolve(cgroup: pathlib.Path, home: pathlib.Path) -> bool:
