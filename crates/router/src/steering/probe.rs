@@ -112,7 +112,10 @@ pub(crate) fn record_response(
     node.set_id(response.headers().get(&NODE).and_then(|id| id.to_str().ok()?.parse().ok()));
     let health = response.headers().get(HEALTH_HEADER).and_then(|text| text.to_str().ok());
     let health: Option<ProbeHealth> = health.and_then(|text| text.parse().ok());
-    node.path().record_response(round_trip, health.as_ref().map(|health| health.verdict));
+    // A node is not ejected for the queue of its own requests: the others would forward them to it, at a higher cost.
+    let is_loaded = node.admission.is_saturated() || node.admission.has_waiters();
+    let path_time = if is_loaded { node.admission.round_trip() } else { round_trip };
+    node.path().record_response(path_time, health.as_ref().map(|health| health.verdict));
     node.set_currency(health.as_ref().and_then(|it| it.currency.clone()).unwrap_or_default());
     let leased_until = node.liveness().leased_until();
     node.liveness().record_response(sent, shutdown_notice::lease(response.headers()));

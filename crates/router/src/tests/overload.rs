@@ -144,3 +144,17 @@ async fn every_region_has_warm_connections_and_a_late_probe_keeps_them() {
     world.until(|status| status["nodes"][0]["healthy"] == false).await;
     assert!(is_warm(&nodes[0]));
 }
+
+#[tokio::test]
+async fn the_late_probes_of_a_loaded_node_do_not_count_towards_its_ejection() {
+    let world = world_without_probes().await;
+    let shared = &world.router.shared;
+    let node = shared.nodes()[0].clone();
+    let unloaded = node.path().round_trip();
+    let _blocked = world.nodes[0].script.request_gate.lock().await;
+    let _clients = fill_gate(&world, &node).await;
+    for _ in 0..3 {
+        probe::record_response(shared, &node, Duration::ZERO, &http::Response::default());
+    }
+    assert_eq!(node.path().round_trip(), unloaded);
+}

@@ -44,6 +44,8 @@ const READ_ATTEMPTS_MAX: usize = 3;
 const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
 /// The time in which a link of 8 Mbit/s transmits one byte. A large body is slow even if nothing is queued.
 const TIME_PER_BYTE: Duration = Duration::from_micros(1);
+/// A node under a CPU quota, or on a shared core, pauses for about this long even if nothing is queued.
+const SCHEDULING_PAUSE: Duration = Duration::from_millis(20);
 
 /// How an attempt ended.
 pub(super) enum Attempt {
@@ -239,7 +241,7 @@ impl Outgoing<'_> {
     fn take_work(&self, response: &mut Response<Bytes>) -> Option<Duration> {
         let micros = response.headers_mut().remove(&WORK)?.to_str().ok()?.parse().ok()?;
         let bytes = u32::try_from(self.body.len() + response.body().len()).ok()?;
-        Some(Duration::from_micros(micros) + TIME_PER_BYTE * bytes)
+        Some(Duration::from_micros(micros) + TIME_PER_BYTE * bytes + SCHEDULING_PAUSE)
     }
 
     fn outcome(&self, node: &Node, sent: Result<Response<Bytes>, NoResponse>) -> Attempt {
