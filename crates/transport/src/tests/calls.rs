@@ -35,9 +35,13 @@ async fn an_address_is_enough_for_a_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_calls_at_once_each_get_their_own_answer() {
-    // More than the queue holds: some wait for room, and may have to wait long.
-    let timing = Timing { connect_grace: TIMEOUT, ..Timing::default() };
-    let pair = pair(PeerConfig { timing, ..config(1, "a") }, config(2, "a")).await;
+    // More than the queue holds: some wait for room, and may have to wait long. On a busy machine, so many tasks also
+    // delay the keepalives of both sides.
+    let patient = |id| {
+        let timing = Timing { connect_grace: TIMEOUT, silence_max: TIMEOUT, ..Timing::default() };
+        PeerConfig { timing, ..config(id, "a") }
+    };
+    let pair = pair(patient(1), patient(2)).await;
     let calls = (0..20_000u32).map(|n| {
         let peers = pair.peers.clone();
         async move {
