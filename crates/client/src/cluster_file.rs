@@ -92,7 +92,9 @@ impl Cluster {
     ) -> anyhow::Result<Cluster> {
         let text = crate::operator_file::read(file)
             .with_context(|| format!("cannot read the cluster file {}", file.display()))?;
-        parse(&text).with_context(|| format!("{} is not a valid cluster file", file.display()))
+        parse(&text)
+            .map_err(|error| anyhow::anyhow!(crate::readable::excerpt(format!("{error:#}"))))
+            .with_context(|| format!("{} is not a valid cluster file", file.display()))
     }
 
     /// Parses the file's text; there must be a region, and a node in each.

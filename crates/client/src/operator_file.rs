@@ -1,10 +1,12 @@
-//! The one reader of the files that operators write: configuration, secrets, keys, certificates, policies, scenarios.
+//! The one reader of the files that operators name: configuration, secrets, keys, certificates, policies, scenarios and
+//! reports. It defines their size limits, which `docs/reference/input-limits.md` states.
 //!
 //! It accepts what editors and shells on Windows produce: CRLF, a byte order mark, and UTF-16.
 //!
 //! # Invariants
 //!
 //! - An error never quotes the content, which may be a secret.
+//! - A regular file over its limit is not read. A pipe or a device is read only until it exceeds the limit.
 //! - A legacy code page is refused, not guessed.
 //!
 //! Tested below, and for each kind of file by `tests/operations/node/test_host.py`.
@@ -13,24 +15,44 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The limit of a file that has no other. Parsing TOML takes up to 50 times the size of the text.
+pub const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The limit of a backup plan. It is half of what the admin API accepts, because JSON needs more escapes than TOML.
+pub const PLAN_BYTES_MAX: u64 = 512 << 10;
+/// The limit of a file that Meridian wrote, such as a report, which grows with the number of tables and trials.
+pub const GENERATED_BYTES_MAX: u64 = 128 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// What `copy a+b` of `cmd.exe` appends.
 const END_OF_FILE_MARK: char = '\u{1a}';
 
-/// Reads a text file; see [`decode`].
+/// Reads a text file of at most [`FILE_BYTES_MAX`]; see [`decode`].
 pub fn read(file: impl AsRef<Path>) -> io::Result<String> {
-    decode(&read_bytes(file.as_ref())?)
+    read_within(file.as_ref(), FILE_BYTES_MAX)
 }
 
-/// Reads a file that may be binary.
-pub(crate) fn read_bytes(file: &Path) -> io::Result<Vec<u8>> {
+/// Reads a text file that has another limit.
+pub fn read_within(file: &Path, bytes_max: u64) -> io::Result<String> {
+    decode(&read_bytes(file, bytes_max)?)
+}
+
+/// Reads a file that may be binary. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max`.
+pub fn read_bytes(file: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let file = File::open(file)?;
     let mut bytes = Vec::new();
-    if File::open(file)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {
-        let text = format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20);
-        return Err(io::Error::new(ErrorKind::FileTooLarge, text));
+    if file.metadata()?.len() > bytes_max
+        || file.take(bytes_max + 1).read_to_end(&mut bytes)? as u64 > bytes_max
+    {
+        return Err(too_large_error(bytes_max));
     }
     Ok(bytes)
+}
+
+pub fn too_large_error(bytes_max: u64) -> io::Error {
+    let limit = match bytes_max >> 20 {
+        0 => format!("{} KiB", bytes_max >> 10),
+        mebibytes => format!("{mebibytes} MiB"),
+    };
+    io::Error::new(ErrorKind::FileTooLarge, format!("it is larger than the limit of {limit}"))
 }
 
 /// Decodes UTF-8 or UTF-16 to text with LF line endings and without byte order marks.
@@ -49,8 +71,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     }
     // Concatenated files have a byte order mark at the start of each part.
     let lines = text.trim_end_matches(END_OF_FILE_MARK).split_inclusive('\n');
-    let text: String = lines.map(|line| line.trim_start_matches(BYTE_ORDER_MARK)).collect();
-    Ok(text.replace("\r\n", "\n"))
+    let lines = lines.map(|line| line.trim_start_matches(BYTE_ORDER_MARK));
+    Ok(lines.map(|line| line.replace("\r\n", "\n")).collect())
 }
 
 fn utf8(bytes: &[u8]) -> io::Result<String> {
@@ -106,5 +128,17 @@ mod tests {
             assert!(error.contains(reason) && error.ends_with("save it as UTF-8"), "{error}");
             assert!(!error.contains("hush"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_file_or_a_device_over_the_limit_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(1024).unwrap();
+        assert_eq!(read_bytes(file.path(), 1024).unwrap().len(), 1024);
+        file.as_file().set_len(1025).unwrap();
+        let error = read_bytes(file.path(), 1024).unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than the limit of 1 KiB");
+        let error = read("/dev/zero").unwrap_err();
+        assert_eq!(error.to_string(), "it is larger than the limit of 4 MiB");
     }
 }

@@ -9,6 +9,8 @@ pub const COLUMNS_MAX: usize = 100;
 /// The greatest lag of a replica that lacks no write. An idle partition reports its progress only every 500 ms, and a
 /// node measures the lag at its own interval.
 const IDLE_LAG_MS_MAX: f64 = 1_500.0;
+/// How much an excerpt keeps of each end of a text.
+const EXCERPT_END_BYTES: usize = 250;
 /// The end of the year 9999, after which formatting fails.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
@@ -101,6 +103,19 @@ pub fn short_list(names: &[impl AsRef<str>], named_max: usize) -> String {
     }
     let last = parts.pop().unwrap_or_default();
     if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) }
+}
+
+/// Omits the middle of a long text that is, or quotes, an operator's input. Both ends remain, because a parser's error
+/// has the position before its quotation, and the reason after it.
+pub fn excerpt(text: impl std::fmt::Display) -> String {
+    let text = text.to_string();
+    let text = text.trim_end();
+    if text.len() <= 2 * EXCERPT_END_BYTES {
+        return text.to_owned();
+    }
+    let head = &text[..text.floor_char_boundary(EXCERPT_END_BYTES)];
+    let tail = &text[text.ceil_char_boundary(text.len() - EXCERPT_END_BYTES)..];
+    format!("{head} […] {tail}")
 }
 
 /// Adds the initial capital and the full stop. Do not use it for a text that may begin with a name.
@@ -215,5 +230,12 @@ mod tests {
     fn wrapping_keeps_a_command_whole_and_no_line_too_long() {
         assert_eq!(wrap("then run `a b c`.", 12), ["then run", "`a b c`."]);
         assert_eq!(wrap("`aaa bbb` cccccc", 4), ["`aaa", "bbb`", "cccc", "cc"]);
+    }
+
+    #[test]
+    fn an_excerpt_keeps_both_ends_of_a_long_text() {
+        assert_eq!(excerpt("short\n"), "short");
+        let long = excerpt(format!("start{}end", "ü".repeat(10_000)));
+        assert!(long.starts_with("startü") && long.ends_with("üend") && long.len() < 520, "{long}");
     }
 }

@@ -5,6 +5,7 @@
 use super::field::{Field, Validator};
 use meridian_client::aws_endpoint::named_region;
 use meridian_client::http::authority;
+use meridian_client::operator_file::{FILE_BYTES_MAX, read_bytes};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -83,8 +84,9 @@ impl DestinationConfig {
         let is_stream = |arn: &String| {
             arn == "*" || arn.starts_with("arn:") && !arn.trim_end_matches('*').contains('*')
         };
-        let is_readable =
-            |file: &Option<PathBuf>| file.as_ref().is_none_or(|it| std::fs::read(it).is_ok());
+        let is_readable = |file: &Option<PathBuf>| {
+            file.as_ref().is_none_or(|it| read_bytes(it, FILE_BYTES_MAX).is_ok())
+        };
         let rules = [
             (
                 "url",

@@ -2,11 +2,15 @@
 //!
 //! Parsing continues after an invalid value, so that all errors in the file are reported together.
 
+use meridian_client::readable::excerpt;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use toml::Value;
+
+/// The most errors that a message lists. The wrong file can have one in every line.
+const LISTED_PROBLEMS_MAX: usize = 100;
 
 /// A setting before validation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -75,7 +79,10 @@ impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.0.len();
         write!(f, "the configuration has {count} mistake{}", if count == 1 { "" } else { "s" })?;
-        self.0.iter().try_for_each(|p| write!(f, "\n  {}: {}", p.field, p.text))
+        for problem in self.0.iter().take(LISTED_PROBLEMS_MAX) {
+            write!(f, "\n  {}: {}", excerpt(&problem.field), problem.text)?;
+        }
+        Ok(())
     }
 }
 
@@ -119,7 +126,7 @@ impl Validator {
     /// Records that the value `found` is not allowed.
     pub fn reject(&mut self, field: &str, found: &str) {
         let allowed = self.allowed(field);
-        self.problem(field, format!("must be {allowed}; found {found}"));
+        self.problem(field, format!("must be {allowed}; found {}", excerpt(found)));
     }
 
     /// Whether no error has been recorded for a setting so far.
@@ -206,7 +213,7 @@ fn is_similar(known: &str, written: &str) -> bool {
     let a = plain(known);
     let b = plain(written);
     let short = b.len() >= 4 && (a.starts_with(&b) || a.ends_with(&b));
-    a == b || short || distance_at_most_two(&a, &b)
+    short || a.chars().count().abs_diff(b.chars().count()) <= 2 && distance_at_most_two(&a, &b)
 }
 
 fn distance_at_most_two(a: &str, b: &str) -> bool {

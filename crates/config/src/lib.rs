@@ -60,6 +60,7 @@ pub use tracing_export::TraceConfig;
 pub use vaults::VaultConfig;
 
 use meridian_client::Secret;
+use meridian_client::readable::excerpt;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -83,8 +84,8 @@ fn read_table(path: &Path, overrides: &Overrides) -> Result<toml::Table, ConfigE
     let name = path.display().to_string();
     let text = meridian_client::operator_file::read(path)
         .map_err(|source| ConfigError::Unreadable { path: name.clone(), source })?;
-    let mut table: toml::Table = toml::from_str(&text)
-        .map_err(|e| ConfigError::Syntax { path: name, text: e.to_string().trim().to_owned() })?;
+    let mut table: toml::Table =
+        toml::from_str(&text).map_err(|e| ConfigError::Syntax { path: name, text: excerpt(e) })?;
     overrides.apply(&mut table);
     Ok(table)
 }

@@ -8,9 +8,13 @@
 
 use super::field::{Field, Validator};
 use meridian_archive::{KeyId, MasterKey};
+use meridian_client::operator_file::{self, FILE_BYTES_MAX};
+use meridian_client::readable::excerpt;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 
 /// The timeout of the key command, so that an unresponsive key service causes an error instead of a hang.
@@ -161,25 +165,42 @@ pub(super) fn lines(keys: &MasterKeys, quoted: impl Fn(&str) -> String) -> Vec<S
 
 /// Reads a key from a file.
 fn read_key(file: &Path) -> Result<MasterKey, String> {
-    let text = meridian_client::operator_file::read(file)
+    let text = operator_file::read(file)
         .map_err(|error| format!("{} cannot be read: {error}", file.display()))?;
     MasterKey::parse(&text).map_err(|error| format!("{}: {error}", file.display()))
 }
 
 /// Runs a command with a timeout, and parses its output as a key.
 async fn run_key_command(command: &str, timeout: Duration) -> Result<MasterKey, String> {
-    let mut shell = Command::new("sh");
-    let run = shell.arg("-c").arg(command).stdin(Stdio::null()).kill_on_drop(true).output();
-    let run = tokio::time::timeout(timeout, run).await;
+    let run = tokio::time::timeout(timeout, run_shell(command)).await;
     let run = run.map_err(|_| format!("`{command}` timed out after {} s", timeout.as_secs()))?;
     let run = run.map_err(|error| format!("`{command}` cannot be run: {error}"))?;
     if !run.status.success() {
         let stderr = String::from_utf8_lossy(&run.stderr);
-        return Err(format!("`{command}` failed, {}: {}", run.status, stderr.trim()));
+        return Err(format!("`{command}` failed, {}: {}", run.status, excerpt(stderr.trim())));
     }
-    let text = meridian_client::operator_file::decode(&run.stdout);
+    let text = operator_file::decode(&run.stdout);
     let text = text.map_err(|_| format!("`{command}` does not print text"))?;
     MasterKey::parse(&text).map_err(|error| format!("`{command}`: {error}"))
+}
+
+async fn run_shell(command: &str) -> io::Result<Output> {
+    let mut shell = Command::new("sh");
+    shell.arg("-c").arg(command).kill_on_drop(true);
+    shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = shell.spawn()?;
+    let stdout = read_output(child.stdout.take().expect("stdout is piped"));
+    let stderr = read_output(child.stderr.take().expect("stderr is piped"));
+    let (stdout, stderr) = tokio::try_join!(stdout, stderr)?;
+    Ok(Output { status: child.wait().await?, stdout, stderr })
+}
+
+async fn read_output(pipe: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if pipe.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).await? as u64 > FILE_BYTES_MAX {
+        return Err(io::Error::other(format!("it prints more than {} MiB", FILE_BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]
@@ -239,6 +260,7 @@ mod tests {
             ("echo no key", "found 6 characters"),
             ("echo locked >&2; exit 3", "locked"),
             ("printf '\\377'", "does not print text"),
+            ("exec head -c 5000000 /dev/zero", "it prints more than 4 MiB"),
         ] {
             let current = KeySource::Command(command.to_owned());
             let keys = MasterKeys { current, old_files: Vec::new(), settings: ARCHIVE };

@@ -61,6 +61,23 @@ fn every_mistake_is_reported_at_once() {
     assert!(text.contains("must be `\"lsm\"` or `\"sled\"`; found \"rocksdb\""), "{text}");
 }
 
+#[test]
+fn the_errors_of_the_wrong_file_are_short() {
+    let long = "x".repeat(100_000);
+    let many: String = (0..1000).map(|number| format!("key{number} = 1\n")).collect();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("node.toml");
+    std::fs::write(&file, &long).unwrap();
+    for error in [
+        read_table(&file, &Overrides::default()).unwrap_err().to_string(),
+        node(&format!("{PLAIN}partitions = '{long}'")).unwrap_err(),
+        node(&format!("{PLAIN}{long} = 1")).unwrap_err(),
+        node(&format!("{PLAIN}{many}")).unwrap_err(),
+    ] {
+        assert!(error.len() < 5000, "{}", error.len());
+    }
+}
+
 struct NodeErrors(Vec<String>, String);
 
 fn errors(text: &str) -> NodeErrors {

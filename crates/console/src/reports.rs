@@ -3,6 +3,7 @@
 //!
 //! These functions block on the file system.
 
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,7 +55,7 @@ pub fn save_failback(root: &Path, response: &Value) -> std::io::Result<()> {
 pub fn html(root: &Path, name: &str) -> Option<String> {
     let directory =
         entries(root).find(|path| path.file_name().is_some_and(|file_name| file_name == name))?;
-    fs::read_to_string(directory.join("report.html")).ok()
+    operator_file::read_within(&directory.join("report.html"), GENERATED_BYTES_MAX).ok()
 }
 
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
@@ -70,7 +71,8 @@ fn read_newest(root: &Path, is_wanted: fn(&str) -> bool) -> Vec<SavedReport> {
         files.filter_map(|file| Some((file.metadata().ok()?.modified().ok()?, file))).collect();
     files.sort_by(|left, right| right.cmp(left));
     let read = |(written, file): (SystemTime, PathBuf)| {
-        let content = serde_json::from_slice(&fs::read(&file).ok()?).ok()?;
+        let text = operator_file::read_within(&file, GENERATED_BYTES_MAX).ok()?;
+        let content = serde_json::from_str(&text).ok()?;
         Some(SavedReport { directory: name(file.parent()?), written, content })
     };
     files.into_iter().take(LISTED_MAX).filter_map(read).collect()

@@ -10,6 +10,7 @@
 
 use crate::address::Address;
 use anyhow::{Context, bail};
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
@@ -61,7 +62,7 @@ impl Directory {
     /// Returns `None` if the file does not exist. A dangling symbolic link is an error.
     pub fn read(&self, name: &str) -> anyhow::Result<Option<Vec<u8>>> {
         let path = self.path(name);
-        match fs::read(&path) {
+        match operator_file::read_bytes(&path, GENERATED_BYTES_MAX) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == ErrorKind::NotFound && !path.is_symlink() => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),

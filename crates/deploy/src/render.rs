@@ -16,6 +16,7 @@ use crate::state::{self, NodeRecord, State};
 use crate::topology::Topology;
 use crate::{checks, endpoints, inventory, validation};
 use anyhow::{Context, anyhow, bail};
+use meridian_client::readable::excerpt;
 use meridian_client::tls::TlsMode;
 use meridian_config::StoreKinds;
 use serde::Serialize;
@@ -157,8 +158,7 @@ fn read_toml(file: &Path) -> anyhow::Result<toml::Table> {
     let name = file.display();
     let text = meridian_client::operator_file::read(file)
         .with_context(|| format!("cannot read the topology file {name}"))?;
-    toml::from_str(&text)
-        .map_err(|error| anyhow!("{name} is not valid TOML: {}", error.to_string().trim()))
+    toml::from_str(&text).map_err(|error| anyhow!("{name} is not valid TOML: {}", excerpt(error)))
 }
 
 fn read_state(directory: &Directory) -> anyhow::Result<State> {

@@ -1,8 +1,12 @@
 //! Collects errors and warnings, and reads TOML tables without stopping at the first error.
 
+use meridian_client::readable::excerpt;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
 use toml::{Table, Value};
+
+/// The most errors that are collected. The wrong file can have one in every line.
+const ERRORS_MAX: usize = 100;
 
 #[derive(Debug, Default)]
 pub struct Report {
@@ -12,7 +16,9 @@ pub struct Report {
 
 impl Report {
     pub fn error(&mut self, location: impl Display, text: impl Display) {
-        add_once(&mut self.errors, format!("{location}: {text}"));
+        if self.errors.len() < ERRORS_MAX {
+            add_once(&mut self.errors, format!("{}: {text}", excerpt(location)));
+        }
     }
 
     pub fn warn(&mut self, text: impl Into<String>) {
@@ -72,7 +78,7 @@ impl<'a> Section<'a> {
             let found = match &value {
                 Value::Table(_) => "a table".to_owned(),
                 Value::Array(items) if items.iter().any(Value::is_table) => "an array".to_owned(),
-                other => other.to_string(),
+                other => excerpt(other),
             };
             self.error(key, format_args!("must be {allowed}; found {found}"));
         }

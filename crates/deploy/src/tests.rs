@@ -345,6 +345,7 @@ fn all_errors_are_reported_together() {
     );
     site.refuses("", &["name: is required", "regions: is required"]);
     site.refuses("name = ", &["is not valid TOML"]);
+    site.refuses(&"x".repeat(10_000), &["is not valid TOML", "[…]"]);
     assert!(!site.path("").exists());
 }
 

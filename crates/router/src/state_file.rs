@@ -4,6 +4,7 @@
 //! All members except `abandoned` are optional, and releases that do not know them ignore them.
 
 use meridian_admin::notice::Notice;
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use meridian_routing::region_selector::{Abandoned, PendingReturn};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +24,7 @@ pub(crate) struct State {
 
 /// Reads the file. A missing or invalid file yields the default state, and an invalid one is logged.
 pub(crate) fn read(file: &Path) -> State {
-    let text = match meridian_client::operator_file::read(file) {
+    let text = match operator_file::read_within(file, GENERATED_BYTES_MAX) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return State::default(),
         Err(error) => {

@@ -8,6 +8,7 @@
 
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
+use meridian_client::operator_file::{FILE_BYTES_MAX, read_bytes};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
@@ -26,7 +27,7 @@ pub struct ReloadingStore(Mutex<Arc<dyn ObjectStore>>);
 type Opened = anyhow::Result<Arc<dyn ObjectStore>>;
 
 fn contents(files: &[PathBuf]) -> Vec<Option<Vec<u8>>> {
-    files.iter().map(|file| std::fs::read(file).ok()).collect()
+    files.iter().map(|file| read_bytes(file, FILE_BYTES_MAX).ok()).collect()
 }
 
 /// Opens a store, and watches its files on a thread that ends after the store is dropped.

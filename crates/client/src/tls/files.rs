@@ -75,7 +75,8 @@ pub fn key_in(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
 
 fn read(file: &Path) -> Result<Vec<u8>, String> {
     let unreadable = |error| format!("cannot be read: {error}");
-    let bytes = operator_file::read_bytes(file).map_err(unreadable)?;
+    let bytes =
+        operator_file::read_bytes(file, operator_file::FILE_BYTES_MAX).map_err(unreadable)?;
     match operator_file::decode(&bytes) {
         Ok(text) if text.is_empty() => Err("is empty".to_owned()),
         Ok(text) if text.contains("-----BEGIN ") => Ok(text.into_bytes()),

@@ -9,6 +9,7 @@ use super::Keys;
 use meridian_access::{Identity, Policy, User};
 use meridian_api::identities::KnownKey;
 use meridian_client::operator_file;
+use meridian_client::readable::excerpt;
 use meridian_wire::arn::ACCOUNT_ID;
 use meridian_wire::sigv4::Credential;
 use serde::Deserialize;
@@ -44,7 +45,7 @@ struct RawCredential {
 /// Parses the access keys of a file. The paths of policies are relative to `folder`.
 pub(super) fn parse(text: &str, folder: &Path) -> Result<Keys, String> {
     // Use only the message, because the full error would quote a line that may contain a secret.
-    let raw: RawFile = toml::from_str(text).map_err(|e| e.message().trim().to_owned())?;
+    let raw: RawFile = toml::from_str(text).map_err(|e| excerpt(e.message()))?;
     if raw.credential.is_empty() {
         return Err("names no [[credential]]".to_owned());
     }

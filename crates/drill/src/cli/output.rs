@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use meridian_client::readable::{self, COLUMNS_MAX};
 use meridian_client::stderr;
 use serde_json::{Value, json};
-use std::io::{ErrorKind, Write};
+use std::io::{BufRead as _, ErrorKind, Read as _, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -123,10 +123,14 @@ fn print_error_as_json(output: Output, error: &anyhow::Error) {
     }
 }
 
+/// The most that is read of an answer, because stdin may be a file or a device without line breaks.
+const ANSWER_BYTES_MAX: u64 = 1024;
+
 /// Fails unless the user answers yes.
 pub async fn confirm(question: &str) -> anyhow::Result<()> {
     let _ = write!(std::io::stderr(), "{question} [y/N] ");
-    let reply = tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?;
+    let read_line = || std::io::stdin().lock().take(ANSWER_BYTES_MAX).lines().next();
+    let reply = tokio::task::spawn_blocking(read_line).await?;
     let reply = reply.transpose()?.unwrap_or_default();
     anyhow::ensure!(
         matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"),

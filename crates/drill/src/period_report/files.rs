@@ -21,7 +21,7 @@ use super::evidence::{ClusterName, Evidence, Period};
 use super::{KIND, legacy, unix_ms};
 use crate::cli::times::parse_time_ms;
 use crate::report::count_of;
-use crate::report::history::REPORT_FILE;
+use crate::report::history::{REPORT_FILE, parse_report, read_report};
 
 /// The start of the id of a run that only a file records. The path follows.
 pub(super) const ID_PREFIX: &str = "file:";
@@ -144,10 +144,10 @@ fn read(
     cluster: &ClusterName,
     seen: &mut BTreeSet<u64>,
 ) -> anyhow::Result<Option<ReportFile>> {
-    let content = std::fs::read(file)?;
+    let content = read_report(file)?;
     let mut hasher = DefaultHasher::new();
     content.hash(&mut hasher);
-    let report: Value = serde_json::from_slice(&content)?;
+    let report = parse_report(&content).context("it is not a report")?;
     let is_planned_interruption = report["fault"] == "planned interruption";
     if !seen.insert(hasher.finish()) || report["kind"] == KIND || is_planned_interruption {
         return Ok(None);

@@ -36,12 +36,12 @@ use meridian_client::cluster_file::Cluster;
 use meridian_client::operator_key;
 use meridian_client::readable::Tone;
 use meridian_control::time::iso_label;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::cli::args::{GlobalOptions, Output};
 use crate::cli::progress::print_message;
 use crate::cli::times::{parse_end_time_ms, parse_time_ms};
-use crate::report::history::REPORT_FILE;
+use crate::report::history::{REPORT_FILE, parse_report, read_report};
 use evidence::Period;
 use summary::Summary;
 
@@ -139,8 +139,8 @@ pub async fn run(args: ReportArgs, globals: GlobalOptions) -> anyhow::Result<Exi
 }
 
 fn check_directory(directory: &Path) -> anyhow::Result<()> {
-    let content = std::fs::read(directory.join(REPORT_FILE)).unwrap_or_default();
-    let earlier: Value = serde_json::from_slice(&content).unwrap_or_default();
+    let content = read_report(&directory.join(REPORT_FILE)).unwrap_or_default();
+    let earlier = parse_report(&content).unwrap_or_default();
     let is_used = [REPORT_FILE, PAGE_FILE].iter().any(|name| directory.join(name).exists());
     ensure!(
         !is_used || earlier["kind"] == KIND,

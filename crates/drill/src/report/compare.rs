@@ -49,11 +49,11 @@ pub struct Comparison([SavedReport; 2]);
 impl SavedReport {
     fn read(path: &Path) -> anyhow::Result<SavedReport> {
         let file = if path.is_dir() { path.join(REPORT_FILE) } else { path.to_owned() };
-        let content =
-            std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        let content = history::read_report(&file)
+            .with_context(|| format!("cannot read {}", file.display()))?;
         let invalid =
             || format!("{} is not a report; give a {REPORT_FILE} or its directory", file.display());
-        let document: Value = serde_json::from_slice(&content).with_context(invalid)?;
+        let document = history::parse_report(&content).with_context(invalid)?;
         let required = RequiredFields::deserialize(&document).with_context(invalid)?;
         ensure!(
             required.schema == SCHEMA,

@@ -6,7 +6,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, anyhow};
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
+use meridian_client::readable::excerpt;
+use serde::Deserialize;
 use serde_json::Value;
 
 pub const REPORT_FILE: &str = "report.json";
@@ -15,6 +18,23 @@ const HISTORY: &str = "history";
 const RENDERED_FILES: [&str; 2] = ["report.html", "junit.xml"];
 /// The maximum number of characters of the scenario's name that a directory name includes.
 const NAME_CHARS_MAX: usize = 60;
+
+/// The field that every report has.
+#[derive(Deserialize)]
+struct Header {
+    #[serde(rename = "schema")]
+    _schema: u64,
+}
+
+pub fn read_report(file: &Path) -> std::io::Result<String> {
+    operator_file::read_within(file, GENERATED_BYTES_MAX)
+}
+
+/// Parses a report of any kind. Other JSON is refused before its tree is built, which can take many times its size.
+pub fn parse_report(text: &str) -> anyhow::Result<Value> {
+    serde_json::from_str::<Header>(text).map_err(|error| anyhow!(excerpt(error)))?;
+    Ok(serde_json::from_str(text)?)
+}
 
 /// Copies the report in a directory to the history, unless it is there already. Returns the directory of the copy,
 /// or `None` if there is no report. The report may be of any release.
@@ -43,8 +63,8 @@ pub fn preserve_previous(directory: &Path) -> anyhow::Result<()> {
 
 fn copy(directory: &Path) -> std::io::Result<PathBuf> {
     let file = directory.join(REPORT_FILE);
-    let content = fs::read(&file)?;
-    let report: Value = serde_json::from_slice(&content).unwrap_or_default();
+    let content = operator_file::read_bytes(&file, GENERATED_BYTES_MAX)?;
+    let report = parse_report(&String::from_utf8_lossy(&content)).unwrap_or_default();
     // Releases before 0.3.0 recorded no date.
     let date = report["environment"]["date"].as_str();
     let began = date.and_then(|date| humantime::parse_rfc3339(date).ok());
@@ -52,7 +72,7 @@ fn copy(directory: &Path) -> std::io::Result<PathBuf> {
     let name = name(began, report["scenario"].as_str().unwrap_or("drill"));
     let mut target = directory.join(HISTORY).join(&name);
     for number in 2.. {
-        match fs::read(target.join(REPORT_FILE)) {
+        match operator_file::read_bytes(&target.join(REPORT_FILE), GENERATED_BYTES_MAX) {
             Ok(kept) if kept == content => return Ok(target),
             Ok(_) => target.set_file_name(format!("{name}-{number}")),
             Err(_) => break,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use meridian_admin::fault::{DURATION_MS_MAX, FaultKind, Traffic};
+use meridian_client::readable::excerpt;
 use serde::Deserialize;
 
 use super::{Action, Disruption, OTHER_REGION, Operation, Routing, Scenario, Scope, Step};
@@ -105,7 +106,7 @@ pub fn description(text: &str) -> anyhow::Result<String> {
 }
 
 pub(super) fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> {
-    let file: File = toml::from_str(text)?;
+    let file: File = toml::from_str(text).map_err(|error| anyhow!(excerpt(error)))?;
     file.load.check().context("[load]")?;
     ensure!(!file.step.is_empty(), "it has no [[step]]");
     let numbered = (1..).zip(file.step);

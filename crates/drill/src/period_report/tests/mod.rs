@@ -386,6 +386,23 @@ fn report_files_of_any_release_count_once() {
 }
 
 #[test]
+fn a_report_with_a_byte_order_mark_counts_and_an_oversized_file_is_a_gap() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join(REPORT_FILE);
+    let include = || {
+        let mut found = Evidence::default();
+        files::include(&[folder.path().to_owned()], Period::default(), &mut found).unwrap();
+        found
+    };
+    let report = include_str!("../../../samples/report-0.2.0.json").replace('\n', "\r\n");
+    fs::write(&file, format!("\u{feff}{report}")).unwrap();
+    assert_eq!(include().gaps, [""; 0]);
+    fs::File::create(&file).unwrap().set_len(200 << 20).unwrap();
+    let gaps = include().gaps;
+    assert!(matches!(&gaps[..], [gap] if gap.contains("the limit of 128 MiB")), "{gaps:?}");
+}
+
+#[test]
 fn the_file_of_a_shipped_evacuation_is_a_planned_move() {
     let folder = tempfile::tempdir().unwrap();
     Report { scenario: "evacuation".to_owned(), ..Report::default() }.write(folder.path()).unwrap();

@@ -15,13 +15,15 @@ mod verify;
 use super::ask::Cluster;
 use super::show;
 use crate::output;
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use args::{BackupCommand, PlanCommand};
 use meridian_admin::health::{Report, merged, plans};
 use meridian_admin::types::{
     ApplyPlanRequest, BackupPlan, PlanPreview, RegionsQuery, RemovePlanRequest,
 };
 use meridian_admin::{Body, calls};
+use meridian_client::operator_file::{self, PLAN_BYTES_MAX};
+use meridian_client::readable::excerpt;
 use meridian_control::feature_level::Feature;
 use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
@@ -83,10 +85,12 @@ fn finding_rows(report: &Report) -> Vec<Value> {
 
 fn read_plan(file: &Path) -> anyhow::Result<BackupPlan> {
     let name = file.display();
-    let text = meridian_client::operator_file::read(file)
+    let text = operator_file::read_within(file, PLAN_BYTES_MAX)
         .with_context(|| format!("cannot read the plan {name}"))?;
-    let json: Value = toml::from_str(&text).with_context(|| format!("{name} is not TOML"))?;
-    BackupPlan::from_json(&json).with_context(|| format!("{name} is not a backup plan"))
+    let json: Value =
+        toml::from_str(&text).map_err(|error| anyhow!("{name} is not TOML: {}", excerpt(error)))?;
+    BackupPlan::from_json(&json)
+        .map_err(|error| anyhow!("{name} is not a backup plan: {}", excerpt(error)))
 }
 
 /// Formats the plans as TOML files that `admin backup plan apply` accepts.
@@ -165,4 +169,21 @@ async fn apply(
     result["change"] =
         json!(cluster.send_change(&calls::apply_backup_plan(&request), None).await?.change);
     Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wrong_file_gets_a_short_error_that_names_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("plan.toml");
+        for (bytes, expected) in [(100_000, "is not TOML"), (600_000, "the limit of 512 KiB")] {
+            std::fs::write(&file, "x".repeat(bytes)).unwrap();
+            let error = format!("{:#}", read_plan(&file).err().unwrap());
+            assert!(error.len() < 1000, "{}", error.len());
+            assert!(error.contains("plan.toml") && error.contains(expected), "{error}");
+        }
+    }
 }

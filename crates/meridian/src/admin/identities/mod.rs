@@ -7,14 +7,17 @@ use super::show;
 use crate::output;
 use anyhow::{Context, bail, ensure};
 use args::{GroupCommand, HolderCommand, KeyCommand, PolicyCommand, PolicyHolderArgs, RoleCommand};
+use meridian_access::DOCUMENT_BYTES_MAX;
 use meridian_admin::calls;
 use meridian_admin::client::CallError;
 use meridian_admin::types::{
     AddKeyRequest, HolderName, MemberRequest, PermissionsRequest, PutPolicyRequest, StoredPolicy,
 };
+use meridian_client::operator_file;
 use meridian_drill::GlobalOptions;
 use meridian_drill::errln;
 use serde_json::{Value, json};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
@@ -189,7 +192,11 @@ pub(super) async fn run_policy_command(
         }
         PolicyCommand::Put { name, file, holder } => calls::put_policy(
             name,
-            &PutPolicyRequest { holder: holder_name(holder), document: text(file)? },
+            &PutPolicyRequest {
+                holder: holder_name(holder),
+                document: read_policy(file)
+                    .with_context(|| format!("cannot read the policy {}", file.display()))?,
+            },
         ),
         PolicyCommand::Attach { name, holder } => calls::attach_policy(name, &holder_name(holder)),
         PolicyCommand::Detach { name, holder } => calls::detach_policy(name, &holder_name(holder)),
@@ -200,9 +207,13 @@ pub(super) async fn run_policy_command(
     Ok(())
 }
 
-fn text(file: &Path) -> anyhow::Result<String> {
-    meridian_client::operator_file::read(file)
-        .with_context(|| format!("cannot read {}", file.display()))
+/// The limit applies to the decoded text, which is shorter than a file with UTF-16 or CRLF.
+fn read_policy(file: &Path) -> io::Result<String> {
+    match operator_file::read(file) {
+        Ok(text) if text.len() <= DOCUMENT_BYTES_MAX => Ok(text),
+        Err(error) if error.kind() != ErrorKind::FileTooLarge => Err(error),
+        Ok(_) | Err(_) => Err(operator_file::too_large_error(DOCUMENT_BYTES_MAX as u64)),
+    }
 }
 
 /// Finds the document of a shared policy, or of the inline policy of a user, group or role.
@@ -254,5 +265,18 @@ mod tests {
             "of role a"
         );
         assert!(find_policy_document(&response, "p", &of(Some("b"), None)).is_err());
+    }
+
+    #[test]
+    fn a_policy_over_the_limit_is_not_sent() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("policy.json");
+        std::fs::write(&file, "\r\n".repeat(DOCUMENT_BYTES_MAX)).unwrap();
+        assert_eq!(read_policy(&file).unwrap().len(), DOCUMENT_BYTES_MAX);
+        for bytes in [DOCUMENT_BYTES_MAX + 1, 5 << 20] {
+            std::fs::write(&file, " ".repeat(bytes)).unwrap();
+            let error = read_policy(&file).unwrap_err().to_string();
+            assert_eq!(error, "it is larger than the limit of 20 KiB");
+        }
     }
 }

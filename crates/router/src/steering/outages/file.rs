@@ -1,5 +1,6 @@
 //! The file that keeps a router's observations across restarts.
 
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use meridian_control::outages::Observation;
 use serde_json::{Value, json};
 use std::io;
@@ -19,7 +20,7 @@ impl ObservationFile {
 
     /// A missing or invalid file has no observations, and an invalid one is logged.
     pub(super) fn read(&self) -> Vec<Observation> {
-        let text = meridian_client::operator_file::read(&self.0);
+        let text = operator_file::read_within(&self.0, GENERATED_BYTES_MAX);
         text.and_then(|text| parse(&text)).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(file = %self.0.display(), %error, "cannot read the observations of outages");
