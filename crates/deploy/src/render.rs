@@ -15,7 +15,7 @@ use crate::settings::{self, CA_CERTIFICATE, CLUSTER_SECRET, DATA_KEY, Kind, Proc
 use crate::state::{self, NodeRecord, State};
 use crate::topology::Topology;
 use crate::{checks, endpoints, inventory, validation};
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use meridian_client::readable::excerpt;
 use meridian_client::tls::TlsMode;
 use meridian_config::StoreKinds;
@@ -27,6 +27,8 @@ const CLUSTER_FILE: &str = "cluster.json";
 const INVENTORY: &str = "inventory.yaml";
 /// The playbooks write this file when they create the cluster, or first run on an adopted one.
 const CLUSTER_ID: &str = "cluster.id";
+/// The most nodes and routers of a topology. Their files list each other, so the work grows with the square.
+const HOSTS_MAX: usize = 1000;
 
 /// The result of a run, as `--output json` prints it.
 #[derive(Debug, Default, Serialize)]
@@ -62,6 +64,11 @@ pub fn render(
 ) -> anyhow::Result<Summary> {
     let mut report = Report::default();
     let topology = Topology::parse(read_toml(file)?, &mut report);
+    ensure!(
+        topology.hosts().count() <= HOSTS_MAX,
+        "{} has more than {HOSTS_MAX} nodes and routers",
+        file.display()
+    );
     checks::check(&topology, &mut report);
     let mut directory = Directory::open(out)?;
     let previous = read_state(&directory)?;

@@ -346,6 +346,8 @@ fn all_errors_are_reported_together() {
     site.refuses("", &["name: is required", "regions: is required"]);
     site.refuses("name = ", &["is not valid TOML"]);
     site.refuses(&"x".repeat(10_000), &["is not valid TOML", "[…]"]);
+    let routers = format!("routers = [{}]", "'db',".repeat(1001));
+    site.refuses(&routers, &["has more than 1000 nodes and routers"]);
     assert!(!site.path("").exists());
 }
 

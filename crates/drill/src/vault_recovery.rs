@@ -24,7 +24,7 @@ use meridian_client::cluster_file::Cluster;
 use meridian_client::dynamo::Operation;
 use serde_json::json;
 
-use crate::cli::args::ModeArgs;
+use crate::cli::args::{ModeArgs, item_bytes};
 use crate::cli::durations::parse_duration;
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin};
@@ -56,7 +56,7 @@ pub struct VaultRecoveryArgs {
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
     pub items: u32,
     /// Padding of each item, in bytes.
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 1024, value_parser = item_bytes)]
     pub item_bytes: usize,
     /// Names of the regions. Each has a replica, and the last is the write region.
     #[arg(

@@ -24,7 +24,7 @@ use clap::{Args, ValueEnum};
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
-use crate::cli::args::{GlobalOptions, Output, rate};
+use crate::cli::args::{GlobalOptions, Output, item_bytes, rate};
 use crate::cli::durations::parse_duration;
 use crate::outln;
 use crate::workload::table::create_table;
@@ -71,7 +71,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub clients: u32,
     /// Bytes of each item's value.
-    #[arg(long, default_value_t = 100)]
+    #[arg(long, default_value_t = 100, value_parser = item_bytes)]
     pub item_bytes: usize,
     /// Duration of the benchmark.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use meridian_base::limits::ITEM_BYTES_MAX;
 use serde::Deserialize;
 
 use crate::cli::consistency::ConsistencyArgs;
@@ -13,6 +14,9 @@ use crate::cli::durations::parse_duration;
 pub use crate::cli::output::Output;
 use crate::cli::schedule::ScheduleArgs;
 use crate::report::Objectives;
+
+/// The most padding that leaves room in an item for its key and its other attributes.
+const PADDING_BYTES_MAX: usize = ITEM_BYTES_MAX - 100;
 
 /// The global flags of `meridian`, which apply to every subcommand.
 #[derive(Debug, Clone)]
@@ -160,7 +164,7 @@ pub struct LoadArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub clients: Option<u16>,
     /// Padding of each item, in bytes [default: 100].
-    #[arg(long)]
+    #[arg(long, value_parser = item_bytes)]
     pub item_bytes: Option<usize>,
     /// Global indexes of the table; every write moves an entry of each [default: 0].
     #[arg(long, value_parser = clap::value_parser!(u8).range(0..=2))]
@@ -205,6 +209,8 @@ impl LoadArgs {
     pub fn check(self) -> anyhow::Result<()> {
         let load = self.with_defaults(LoadArgs::default());
         rate(&load.rate.to_string()).map_err(|reason| anyhow::anyhow!("`rate`: {reason}"))?;
+        item_bytes(&load.item_bytes.to_string())
+            .map_err(|reason| anyhow::anyhow!("`item_bytes`: {reason}"))?;
         if let Some(given) = self.update_rate {
             update_rate(&given.to_string())
                 .map_err(|reason| anyhow::anyhow!("`update_rate`: {reason}"))?;
@@ -411,11 +417,20 @@ fn minutes(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Parses a positive rate.
+pub(crate) fn item_bytes(text: &str) -> Result<usize, String> {
+    match text.parse::<usize>() {
+        Ok(bytes) if bytes <= PADDING_BYTES_MAX => Ok(bytes),
+        Ok(_) | Err(_) => Err(format!(
+            "give at most {PADDING_BYTES_MAX} bytes, because an item is limited to 400 KB"
+        )),
+    }
+}
+
+/// Parses a rate. The lower limit keeps the interval between a client's requests representable.
 pub(crate) fn rate(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
-        Ok(rate) if rate > 0.0 && rate <= 1e7 => Ok(rate),
-        Ok(_) => Err("the rate must be above 0 and at most 10,000,000 per second".to_owned()),
+        Ok(rate) if (0.001..=1e7).contains(&rate) => Ok(rate),
+        Ok(_) => Err("the rate must be between 0.001 and 10,000,000 per second".to_owned()),
         Err(error) => Err(error.to_string()),
     }
 }
@@ -451,7 +466,7 @@ mod tests {
             "drill restore --rto-max 1m --rpo-max 0",
             "drill region-loss --trials 10 --rate 300 --fault blackhole --lose us-east-1",
             "drill region-loss --fault blackhole-net --latency 60ms --report out",
-            "drill evacuate --trials 10",
+            "drill evacuate --trials 10 --item-bytes 409500",
             "drill node-loss --trials 20 --fault stop",
             "drill node-loss --fault clock-ahead --latency 60ms",
             "drill node-loss --fault old-disk",
@@ -464,6 +479,12 @@ mod tests {
             "drill",
             "drill region-loss --rate 0",
             "drill region-loss --latency 60",
+            "drill region-loss --rate 1e-300",
+            "drill region-loss --item-bytes 409501",
+            "drill restore --item-bytes 409501",
+            "drill region-rebuild --item-bytes 409501",
+            "drill vault-recovery --item-bytes 409501",
+            "drill restore --pairs 10001",
             "drill restore --items 0",
             "drill compare a b c",
             "drill evacuate --via db.example:8000",

@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
+use meridian_client::readable::excerpt;
 use meridian_control::rpo_limit::RpoLimit;
+
+/// A thousand years. Adding a much longer duration to the current time would overflow.
+const SECONDS_MAX: f64 = 1000.0 * 365.0 * 86_400.0;
 
 /// The spellings of each unit, and its length in seconds.
 const UNITS: [(&[&str], f64); 7] = [
@@ -22,9 +26,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         return Ok(Duration::ZERO);
     }
     let seconds = term_seconds(trimmed).or_else(|| sum_seconds(trimmed));
-    seconds
-        .and_then(|it| Duration::try_from_secs_f64(it).ok())
-        .ok_or_else(|| format!("{text} is not a duration; write 60ms, 5s, 2m, 1h30m or 7d"))
+    let problem = match seconds {
+        Some(seconds) if seconds <= SECONDS_MAX => return Ok(Duration::from_secs_f64(seconds)),
+        Some(_) => "is longer than 1,000 years",
+        None => "is not a duration",
+    };
+    Err(format!("{} {problem}; write 60ms, 5s, 2m, 1h30m or 7d", excerpt(text)))
 }
 
 /// One number with its unit.
@@ -68,7 +75,8 @@ mod tests {
         for text in ["1m30s", "1m 30s", "90 s", "1.5 minutes", "9e1s", "+90s"] {
             assert_eq!(parse_duration(text), Ok(Duration::from_secs(90)), "{text}");
         }
-        for bad in ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1e99d"] {
+        for bad in ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1e19s", "1e99d"]
+        {
             assert!(parse_duration(bad).is_err_and(|reason| reason.contains("5s")), "{bad}");
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
-use crate::cli::args::{ModeArgs, rate};
+use crate::cli::args::{ModeArgs, item_bytes, rate};
 use crate::cli::durations::parse_duration;
 
 /// Arguments of `meridian drill region-rebuild`.
@@ -18,7 +18,7 @@ pub struct RegionRebuildArgs {
     #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(1..=50_000_000))]
     pub items: u32,
     /// Padding of each item, in bytes.
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 1024, value_parser = item_bytes)]
     pub item_bytes: usize,
     /// Writes per second, and as many reads [default: 100, or less if the machine does not sustain that].
     #[arg(long, value_parser = rate)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::cli::args::{AccessArgs, LimitArgs, ModeArgs, rate};
+use crate::cli::args::{AccessArgs, LimitArgs, ModeArgs, item_bytes, rate};
 use crate::cli::durations::parse_duration;
 
 /// Arguments of `meridian drill restore`.
@@ -18,7 +18,7 @@ pub struct RestoreArgs {
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1..=50_000_000))]
     pub items: u32,
     /// Padding of each item, in bytes.
-    #[arg(long, default_value_t = 1024)]
+    #[arg(long, default_value_t = 1024, value_parser = item_bytes)]
     pub item_bytes: usize,
     /// Writes per second, one in ten of them a delete, and as many reads [default: 500; less if a playground does
     /// not sustain that].
@@ -35,7 +35,7 @@ pub struct RestoreArgs {
     pub restore_bytes_per_s_max: u64,
     /// After the trials, how many times traffic is measured alternately with and without an
     /// on-demand backup and a restore.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub pairs: u32,
     /// Load before the damage, and on its own in a pair.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]

@@ -23,6 +23,7 @@ use crate::report::{Objectives, is_reserved_name};
 const DURATION_MIN: Duration = Duration::from_secs(3);
 /// Longest fault, and latest step.
 const DURATION_MAX: Duration = Duration::from_millis(DURATION_MS_MAX);
+const STEPS_MAX: usize = 1000;
 /// The value of `zone` and `node` that lets each trial choose another one.
 const ANY: &str = "any";
 
@@ -109,6 +110,7 @@ pub(super) fn parse(text: &str, default_name: &str) -> anyhow::Result<Scenario> 
     let file: File = toml::from_str(text).map_err(|error| anyhow!(excerpt(error)))?;
     file.load.check().context("[load]")?;
     ensure!(!file.step.is_empty(), "it has no [[step]]");
+    ensure!(file.step.len() <= STEPS_MAX, "it has more than {STEPS_MAX} steps");
     let numbered = (1..).zip(file.step);
     let mut steps: Vec<Step> = numbered
         .map(|(number, step): (u32, _)| step.into_step().with_context(|| format!("step {number}")))
@@ -394,9 +396,18 @@ mod tests {
             ("action = 'fail'\n[objectives]\nworkload = 'true'", "unknown field `workload`"),
             ("at = '1s'", "either `fault` or `action`"),
             ("action = 'fail'\n[load]\nclients = 0", "[load]: `clients`"),
+            ("action = 'fail'\n[load]\nitem_bytes = 1_000_000", "[load]: `item_bytes`"),
         ] {
             let error = format!("{:#}", parse(&format!("[[step]]\n{step}"), "x").unwrap_err());
             assert!(error.contains(expected), "{step}: {error}");
         }
+    }
+
+    #[test]
+    fn an_oversized_scenario_gets_a_short_error() {
+        let error = |text: &str| format!("{:#}", parse(text, "x").unwrap_err());
+        let steps = "[[step]]\naction = 'fail'\n".repeat(STEPS_MAX + 1);
+        assert_eq!(error(&steps), "it has more than 1000 steps");
+        assert!(error(&"x".repeat(100_000)).len() < 1000);
     }
 }
