@@ -12,8 +12,8 @@ use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_config::Credentials;
 use meridian_config::logging;
 use meridian_config::{
-    EngineChoice, FailurePolicy, LogFormat, NodeConfig, STALE_WAIT_DEFAULT, StaleRegionPolicy,
-    TlsConfig,
+    DISK_FREE_BYTES_MIN_DEFAULT, EngineChoice, FailurePolicy, LogFormat, NodeConfig,
+    STALE_WAIT_DEFAULT, StaleRegionPolicy, TlsConfig,
 };
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -21,6 +21,9 @@ use std::time::Duration;
 
 /// Logs warnings, except the one about open files, whose limit matters only to a server with thousands of clients.
 pub const QUIET_LOG: &str = "warn,meridian_server::listener::open_files=off";
+
+/// The smallest `disk_free_bytes_min` of `dev` and the playground.
+const DISK_RESERVE_BYTES_MIN: u64 = 8 << 20;
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
@@ -132,6 +135,17 @@ pub fn credentials(path: &Path) -> anyhow::Result<Credentials> {
     read.map_err(|error| anyhow::anyhow!("--credentials {} {error}", path.display()))
 }
 
+/// The `disk_free_bytes_min` of `dev` and the playground, which often run on a volume that is smaller than the default.
+/// The directory need not exist yet.
+pub fn disk_free_bytes_min(data_dir: &Path) -> u64 {
+    let free_bytes = data_dir.ancestors().find_map(|it| meridian_storage::free_bytes(it).ok());
+    free_bytes.map_or(DISK_FREE_BYTES_MIN_DEFAULT, disk_reserve_bytes)
+}
+
+fn disk_reserve_bytes(free_bytes: u64) -> u64 {
+    (free_bytes / 10).clamp(DISK_RESERVE_BYTES_MIN, DISK_FREE_BYTES_MIN_DEFAULT)
+}
+
 /// The configuration of the node of `dev`.
 pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -176,7 +190,7 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         auto_join: false,
         read_leases: false,
         latency: Duration::ZERO,
-        disk_free_bytes_min: meridian_config::DISK_FREE_BYTES_MIN_DEFAULT,
+        disk_free_bytes_min: disk_free_bytes_min(&data_dir),
         busy_disk_bytes_per_s: meridian_config::BUSY_DISK_BYTES_PER_S_DEFAULT,
         region_failure_policy: FailurePolicy::Manual,
         stale_region_policy: StaleRegionPolicy::Serve,
@@ -207,4 +221,15 @@ pub fn config(args: &DevArgs) -> anyhow::Result<NodeConfig> {
         tls: TlsConfig::default(),
         audit: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_disk_reserve_fits_a_small_volume() {
+        let reserve_mib = |free_mib: u64| disk_reserve_bytes(free_mib << 20) >> 20;
+        assert_eq!([0, 64, 200, 100_000].map(reserve_mib), [8, 8, 20, 256]);
+    }
 }

@@ -16,9 +16,10 @@ from support.meridian import Failed, Running, create_table, has, playground, put
 pytestmark = pytest.mark.root
 
 TABLE = "notes"
-SIZE_MB = 700
-# Leaves less than the 256 MiB that must be free.
-BALLAST_MB = 480
+# Less than the 256 MiB that a node of a cluster keeps free by default.
+SIZE_MB = 200
+# Less than the tenth that `dev` and a playground keep free.
+LEFT_MB = 14
 
 
 @contextlib.contextmanager
@@ -34,7 +35,7 @@ def small_disk(folder):
 
 def fill(ballast):
     with open(ballast, "wb") as file:
-        os.posix_fallocate(file.fileno(), 0, BALLAST_MB * 1024 * 1024)
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(ballast).free - (LEFT_MB << 20))
 
 
 def refused(endpoint, identity):

@@ -10,9 +10,9 @@
 use super::args::PlaygroundArgs;
 use anyhow::{Context, bail, ensure};
 use meridian_config::{
-    Address, ArchiveConfig, DISK_FREE_BYTES_MIN_DEFAULT, EngineChoice, FailurePolicy, LogFormat,
-    NodeConfig, PARTITIONS_DEFAULT, RouterConfig, RouterRegion, SILENCE_MS_DEFAULT,
-    STALE_WAIT_DEFAULT, StaleRegionPolicy, TlsConfig,
+    Address, ArchiveConfig, EngineChoice, FailurePolicy, LogFormat, NodeConfig, PARTITIONS_DEFAULT,
+    RouterConfig, RouterRegion, SILENCE_MS_DEFAULT, STALE_WAIT_DEFAULT, StaleRegionPolicy,
+    TlsConfig,
 };
 use meridian_deploy::{Layout, LayoutRegion};
 use serde::{Deserialize, Serialize};
@@ -218,6 +218,7 @@ impl Shape {
         let seeds = self.nodes().map(|s| Address::from(loopback_address(s.ports.peer))).collect();
         let [client, admin, peer] =
             [slot.ports.client, slot.ports.admin, slot.ports.peer].map(loopback_address);
+        let disk_free_bytes_min = crate::dev::disk_free_bytes_min(&data_dir);
         NodeConfig {
             node_id: slot.id,
             region: slot.region.clone(),
@@ -253,7 +254,7 @@ impl Shape {
             auto_join: false,
             read_leases: true,
             latency,
-            disk_free_bytes_min: DISK_FREE_BYTES_MIN_DEFAULT,
+            disk_free_bytes_min,
             busy_disk_bytes_per_s: meridian_config::BUSY_DISK_BYTES_PER_S_DEFAULT,
             region_failure_policy: FailurePolicy::Auto,
             stale_region_policy: StaleRegionPolicy::Serve,
