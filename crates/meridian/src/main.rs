@@ -33,6 +33,7 @@ use meridian_client::tls::Trust;
 use meridian_drill::cli::output;
 use meridian_drill::{GlobalOptions, errln};
 use meridian_runtime::os;
+use meridian_runtime::threads::{self, Workload};
 use meridian_server::panics::FailFast;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -69,10 +70,8 @@ fn main() -> ExitCode {
 
 /// Prepares the process for any command.
 fn initialize(cli: &Cli) -> anyhow::Result<tokio::runtime::Runtime> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .on_thread_park(meridian_server::listener::record_idle_thread)
-        .enable_all()
-        .build()?;
+    let runtime =
+        threads::start(workload_of(&cli.command), meridian_server::listener::record_idle_thread)?;
     // A signal handler can be installed only inside the runtime.
     runtime.block_on(async {
         meridian_client::signals::exit_on_termination_as_process_one()?;
@@ -83,6 +82,24 @@ fn initialize(cli: &Cli) -> anyhow::Result<tokio::runtime::Runtime> {
         Trust::install(cli.ca.as_deref(), certificate).map_err(anyhow::Error::msg)?;
     }
     Ok(runtime)
+}
+
+fn workload_of(command: &Command) -> Workload {
+    match command {
+        Command::Serve(args) | Command::Router(args) if args.check_config || args.print_config => {
+            Workload::Command
+        }
+        Command::Dev(_) | Command::Serve(_) => Workload::Node,
+        Command::Router(_) | Command::Playground(_) | Command::Console(_) | Command::Monitor(_) => {
+            Workload::Server
+        }
+        Command::Recover(_)
+        | Command::Migrate(_)
+        | Command::Drill(_)
+        | Command::Verify(_)
+        | Command::Bench(_) => Workload::Bulk,
+        _ => Workload::Command,
+    }
 }
 
 fn run(mut cli: Cli) -> anyhow::Result<ExitCode> {

@@ -1,33 +1,62 @@
 //! Separate runtimes for work that would block the serving threads. Linux runs the threads of the background
 //! runtime when the serving threads leave a core idle, and otherwise gives them a tenth of a core.
+//!
+//! Tested below.
 
+use std::io;
 use std::sync::OnceLock;
 use std::thread::ScopedJoinHandle;
 use tokio::runtime::{Builder, Runtime};
 
 /// The nice value of background threads. Its scheduler weight is 110, against 1,024 for a serving thread.
 pub(super) const NICENESS: i32 = 10;
+/// The most worker threads of each runtime, however many cores the host has.
+const WORKER_THREADS_MAX: usize = 16;
 
-/// The background runtime, which starts on first use and lives as long as the process.
-pub(super) fn runtime() -> &'static Runtime {
-    static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
-    BACKGROUND.get_or_init(|| {
-        let built = Builder::new_multi_thread()
-            .thread_name("aside")
-            .on_thread_start(lower_priority)
-            .enable_all()
-            .build();
-        built.expect("the system has threads for a second runtime")
-    })
+static BACKGROUND: OnceLock<Runtime> = OnceLock::new();
+static ISOLATED: OnceLock<Runtime> = OnceLock::new();
+
+/// Starts both runtimes, which live as long as the process. The isolated one inherits the caller's priority.
+pub(super) fn start(serving_threads: usize) -> io::Result<[&'static Runtime; 2]> {
+    let background = build_background(serving_threads)?;
+    let isolated = build_isolated(serving_threads)?;
+    Ok([BACKGROUND.get_or_init(|| background), ISOLATED.get_or_init(|| isolated)])
 }
 
-/// A runtime with the priority of the serving threads. It must be started from one of them, whose priority it inherits.
+/// The number of worker threads of each runtime.
+pub(super) fn worker_threads(serving_threads: usize) -> usize {
+    serving_threads.min(WORKER_THREADS_MAX)
+}
+
+/// The low-priority runtime. In a process that has not called [`start`], such as a test, it starts on first use.
+pub(super) fn runtime() -> &'static Runtime {
+    BACKGROUND.get_or_init(|| build_background(cores()).expect("only a test starts it this late"))
+}
+
+/// Like [`runtime`], but with the priority of the serving threads.
 pub(super) fn isolated_runtime() -> &'static Runtime {
-    static ISOLATED: OnceLock<Runtime> = OnceLock::new();
-    ISOLATED.get_or_init(|| {
-        let built = Builder::new_multi_thread().thread_name("isolated").enable_all().build();
-        built.expect("the system has threads for another runtime")
-    })
+    ISOLATED.get_or_init(|| build_isolated(cores()).expect("only a test starts it this late"))
+}
+
+pub(super) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+fn build_background(serving_threads: usize) -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(worker_threads(serving_threads))
+        .thread_name("aside")
+        .on_thread_start(lower_priority)
+        .enable_all()
+        .build()
+}
+
+fn build_isolated(serving_threads: usize) -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(worker_threads(serving_threads))
+        .thread_name("isolated")
+        .enable_all()
+        .build()
 }
 
 /// Blocks until a low-priority thread has done the work. If the system has no thread to spare, the caller does it.

@@ -18,6 +18,7 @@ pub mod os;
 mod process_clock;
 mod simulation;
 mod task_group;
+pub mod threads;
 mod tick;
 
 pub use interception::{Interceptor, Point, intercept, set_interceptor};

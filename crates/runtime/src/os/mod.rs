@@ -22,12 +22,12 @@ use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
-pub(crate) use system::lower_thread_priority;
 pub use system::{
     boot_id, command_lines, cpu_quota_cores, ignores_hangup, io_counters, is_activated_listener,
     memory_bytes, network_namespace, own_program, prepare_process, process_name, resident_bytes,
     set_process_name, socket_owner, start_time, unnamed_file,
 };
+pub(crate) use system::{lower_thread_priority, thread_quota};
 
 use rustix::process::{Pid, getppid};
 use rustix::time::{ClockId, clock_gettime};

@@ -82,6 +82,10 @@ pub fn memory_bytes() -> Option<u64> {
     *MEMORY_BYTES.get_or_init(|| sysctl("hw.memsize").ok()?.parse().ok())
 }
 
+pub(crate) fn thread_quota() -> Option<u64> {
+    None
+}
+
 pub fn cpu_quota_cores() -> Option<f64> {
     None
 }

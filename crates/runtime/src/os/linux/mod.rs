@@ -4,10 +4,12 @@ mod control_groups;
 mod cpu_limit;
 mod memory_limit;
 mod processes;
+mod thread_limit;
 
 pub use cpu_limit::cpu_quota_cores;
 pub use memory_limit::memory_bytes;
 pub use processes::{command_lines, network_namespace, socket_owner, start_time};
+pub(crate) use thread_limit::thread_quota;
 
 use super::IoCounters;
 use rustix::fs::{MemfdFlags, memfd_create};
