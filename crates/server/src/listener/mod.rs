@@ -15,6 +15,7 @@
 mod activity;
 mod deferred_writes;
 mod departure;
+mod exhaustion;
 mod handshakes;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ mod unauthenticated;
 use activity::{Activity, ConnectionStatus, Watch, WatchedIo};
 use bytes::Bytes;
 use departure::{ClientSocket, Departure};
+use exhaustion::Resources;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use handshakes::Handshakes;
@@ -92,6 +94,11 @@ pub trait HttpHandler: Send + Sync + 'static {
 
     /// The response to a request whose handling panicked.
     fn panic_response(&self) -> HttpResponse;
+
+    /// Whether a small request would now get the memory that it needs.
+    fn has_memory(&self) -> bool {
+        true
+    }
 
     /// The response to an unencrypted request where TLS is required. `text` is the error message.
     fn tls_required_response(&self, text: &'static str) -> HttpResponse {
@@ -175,8 +182,9 @@ pub struct HttpServer {
     local: SocketAddr,
     stage: watch::Sender<Stage>,
     connections: mpsc::Receiver<()>,
+    resources: Resources,
     /// Dropping the server aborts these tasks.
-    _accepting: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 impl HttpServer {
@@ -218,7 +226,10 @@ impl HttpServer {
         let tracker = ConnectionTracker::new(limits);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let handshakes = Arc::new(Handshakes::new(cores));
-        let mut accepting = JoinSet::new();
+        let handler = Arc::clone(&first.handler);
+        let has_memory = Arc::new(move || handler.has_memory());
+        let resources = Resources { tracker: Arc::clone(&tracker), has_memory };
+        let mut tasks = JoinSet::new();
         for Binding { listener, handler } in std::iter::once(first).chain(second) {
             let encryption = encryption.clone();
             let stage = seen.clone();
@@ -226,9 +237,14 @@ impl HttpServer {
             let handshakes = handshakes.clone();
             let serving = Serving { handler, encryption, handshakes, limits, stage, alive };
             let acceptor = Acceptor::new(listener, switch.clone());
-            accepting.spawn(accept(acceptor, tracker.clone(), serving));
+            tasks.spawn(accept(acceptor, tracker.clone(), serving));
         }
-        Ok(HttpServer { local, stage, connections, _accepting: accepting })
+        Ok(HttpServer { local, stage, connections, resources, tasks })
+    }
+
+    /// From now on, `exhausted` names the resource for lack of which the server refuses all new work, if there is one.
+    pub fn report_exhaustion(&mut self, exhausted: watch::Sender<Option<&'static str>>) {
+        self.tasks.spawn(exhaustion::monitor(self.resources.clone(), exhausted));
     }
 
     /// The address of its first listener.
@@ -291,7 +307,7 @@ async fn accept<A: HttpHandler>(
 ) {
     let at_limit = metrics::counter!("meridian_http_connection_limit_reached_total");
     loop {
-        at_limit.increment(u64::from(tracker.connections() >= serving.limits.connections_max));
+        at_limit.increment(u64::from(tracker.is_at_limit()));
         let next = async {
             tracker.space().await;
             acceptor.accept().await

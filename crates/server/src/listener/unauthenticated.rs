@@ -28,6 +28,8 @@ pub(super) struct ConnectionTracker {
 #[derive(Default)]
 struct Connections {
     connections: usize,
+    /// The number of connections since the listener started.
+    accepted: u64,
     next: u64,
     /// By connection number, in the order of eviction.
     unauthenticated: BTreeMap<u64, UnauthenticatedConnection>,
@@ -160,8 +162,12 @@ impl ConnectionTracker {
         self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn connections(&self) -> usize {
-        self.tracked().connections
+    pub(super) fn is_at_limit(&self) -> bool {
+        self.tracked().connections >= self.limits.connections_max
+    }
+
+    pub(super) fn accepted(&self) -> u64 {
+        self.tracked().accepted
     }
 
     /// Waits until there is room for another connection, evicting the oldest unauthenticated one if
@@ -216,6 +222,7 @@ impl ConnectionTracker {
             self.evict(&mut tracked, |connection| connection.address == address);
         }
         tracked.connections += 1;
+        tracked.accepted += 1;
         let number = tracked.insert(UnauthenticatedConnection {
             address,
             since: Instant::now(),
