@@ -16,6 +16,7 @@ use crate::store::{
 use bytes::Bytes;
 use meridian_api::import_export::imports::NO_SUCH_BUCKET;
 use meridian_control::region::BucketLocation;
+use meridian_interchange::Compression;
 use meridian_runtime as rt;
 use meridian_wire::arn::ACCOUNT_ID;
 use object_store::path::Path;
@@ -24,8 +25,11 @@ use std::sync::Arc;
 
 /// Bytes of an object that one call reads.
 const PART_BYTES: u64 = 8 * 1024 * 1024;
-/// Bytes that are passed on at a time. All rows in them are held in memory, and they may be compressed.
+/// Bytes that are passed on at a time. All rows in them are held in memory.
 const PIECE_BYTES: usize = 16 * 1024;
+/// The same for compressed objects. Gzip can expand such a piece to 1 MiB, and zstd to 4 MiB.
+const GZIP_PIECE_BYTES: usize = 1024;
+const ZSTD_PIECE_BYTES: usize = 128;
 
 /// Objects of a bucket.
 pub struct Files {
@@ -168,13 +172,26 @@ impl Files {
 impl ObjectDownload {
     /// The next bytes; none at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, JobError> {
+        self.next_piece(Compression::None).await
+    }
+
+    /// As [`Self::next`], but so few bytes that their rows fit into memory after decompression.
+    pub async fn next_piece(
+        &mut self,
+        compression: Compression,
+    ) -> Result<Option<Bytes>, JobError> {
+        let piece_bytes = match compression {
+            Compression::None => PIECE_BYTES,
+            Compression::Gzip => GZIP_PIECE_BYTES,
+            Compression::Zstd => ZSTD_PIECE_BYTES,
+        };
         if self.rest.is_empty() && self.offset < self.size {
             let part = self.read_part().await?;
             self.rest = part.ok_or_else(|| {
                 JobError::transient("an object was deleted while it was being read")
             })?;
         }
-        let piece = self.rest.split_to(PIECE_BYTES.min(self.rest.len()));
+        let piece = self.rest.split_to(piece_bytes.min(self.rest.len()));
         Ok((!piece.is_empty()).then_some(piece))
     }
 
@@ -202,6 +219,8 @@ mod tests {
     use super::*;
     use meridian_api::import_export::jobs::is_prefix;
     use meridian_interchange::ExportLayout;
+    use meridian_interchange::{DataFile, Format, ObjectReader, OutputFormat};
+    use meridian_model::{AttributeValue, Item};
     use object_store::ObjectStoreExt;
     use object_store::memory::InMemory;
     use object_store::throttle::{ThrottleConfig, ThrottledStore};
@@ -221,6 +240,26 @@ mod tests {
             found.iter().map(|object| object.location.as_ref()).collect::<Vec<_>>(),
             ["in/2024/a", "in/b"]
         );
+    }
+
+    #[tokio::test]
+    async fn a_compressed_piece_holds_few_large_items() {
+        let item = Item::from([("a".to_owned(), AttributeValue::S("x".repeat(400_000)))]);
+        let mut file = DataFile::new(OutputFormat::DynamoDbJson);
+        for _ in 0..16 {
+            file.add_item(&item);
+        }
+        let files = Files::new(Arc::new(InMemory::new()));
+        files.put("a", file.finish().bytes).await.unwrap();
+        let mut object = files.read(&path("a").unwrap()).await.unwrap().unwrap();
+        let mut reader = ObjectReader::new(&Format::DynamoDbJson, Compression::Gzip, &[]);
+        let mut rows = 0;
+        while let Some(piece) = object.next_piece(Compression::Gzip).await.unwrap() {
+            let completed = reader.push(&piece).len();
+            assert!(completed <= 3, "{completed} rows");
+            rows += completed;
+        }
+        assert_eq!(rows + reader.finish().len(), 16);
     }
 
     #[tokio::test]

@@ -14,10 +14,9 @@
 
 use crate::archive::Archive;
 use crate::jobs::files::Files;
+use crate::jobs::import_window::{ImportWindow, WRITES_MAX};
 use crate::jobs::steps::StepCounter;
 use crate::jobs::{Attempts, JobError, OBJECTS_MAX};
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use meridian_api::backend::BackendError;
 use meridian_api::import_export::imports;
 use meridian_base::{JobToken, Position};
@@ -28,6 +27,7 @@ use meridian_control::region::{
 use meridian_control::table::{IndexStatus, TableStatus};
 use meridian_expression::{Condition, Predicate};
 use meridian_interchange::{ErrorReport, IMPORT_ERRORS_FOLDER, ObjectReader, Row, report_key};
+use meridian_model::item_bytes;
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_replica::errors::item_error;
 use meridian_replica::messages::items::{ItemRequest, ItemResponse};
@@ -41,8 +41,6 @@ use tokio::sync::watch;
 
 /// The assumed size of the items in a compressed file, as a multiple of its size.
 const COMPRESSION_RATIO: u64 = 3;
-/// The maximum number of concurrent writes.
-const IN_FLIGHT_MAX: usize = 64;
 /// How long a write is retried while its partition has no leader or no capacity.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between attempts to write an item, and between the first checks of the indexes.
@@ -318,11 +316,11 @@ impl Importer {
         let (format, compression) = imports::format(&request.format, request.compression);
         let attributes = &self.import.request.definition.attributes;
         let mut reader = ObjectReader::new(&format, compression, attributes);
-        let mut in_flight = FuturesUnordered::new();
+        let mut in_flight = ImportWindow::empty();
         let mut permit = None;
         let earlier_bytes = progress.counts.bytes;
         let ended = loop {
-            let bytes = match object.next().await {
+            let bytes = match object.next_piece(compression).await {
                 Ok(bytes) => bytes,
                 // The writes in flight are still counted.
                 Err(job_error) => break Err(job_error),
@@ -333,13 +331,13 @@ impl Importer {
             };
             progress.counts.bytes = earlier_bytes + reader.plain_bytes();
             for row in rows {
-                if in_flight.len() >= IN_FLIGHT_MAX
-                    && let Some(done) = in_flight.next().await
+                while in_flight.is_full()
+                    && let Some(done) = in_flight.next_outcome().await
                 {
                     let (index, written) = done?;
                     self.count_row(progress, path, index, written);
                 }
-                if row.index.is_multiple_of(IN_FLIGHT_MAX as u64) {
+                if row.index.is_multiple_of(WRITES_MAX as u64) {
                     drop(permit.take());
                     permit = Some(
                         self.archive
@@ -350,13 +348,14 @@ impl Importer {
                             .await,
                     );
                 }
-                in_flight.push(self.write(row));
+                let row_bytes = row.item.as_ref().map_or(0, item_bytes);
+                in_flight.push(row_bytes, self.write(row));
             }
             if bytes.is_none() || reader.has_ended() {
                 break Ok(());
             }
         };
-        while let Some(done) = in_flight.next().await {
+        while let Some(done) = in_flight.next_outcome().await {
             let (index, written) = done?;
             self.count_row(progress, path, index, written);
         }

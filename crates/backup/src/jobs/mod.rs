@@ -14,6 +14,7 @@ mod data_files;
 mod exporter;
 mod fence;
 mod files;
+mod import_window;
 mod importer;
 pub mod rewind;
 mod steps;
