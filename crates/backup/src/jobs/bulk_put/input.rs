@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - The end of a batch depends only on its first row and the content of the object.
+//! - A batch is returned in parts, so that only [`PART_BYTES_MAX`] of its items, and one more, are held at a time.
 //!
 //! Tested by `cluster_tests/backup/bulk_puts`.
 
@@ -25,6 +26,8 @@ const OBJECT_BYTES_MAX: u64 = 5 << 30;
 const PIECE_BYTES: usize = 128;
 pub const BATCH_ROWS_MAX: usize = 4096;
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Rows hold their items in decoded form, which is about 20 times as large for a nested document.
+const PART_BYTES_MAX: usize = 1 << 20;
 
 pub struct Input {
     files: Files,
@@ -75,14 +78,12 @@ impl Input {
         first_row: u64,
     ) -> Result<Option<Batches>, JobError> {
         let (format, compression) = imports::format(&request.format, request.compression);
-        Ok(self.files.read(&object.location).await?.map(|object| Batches {
-            object,
-            reader: ObjectReader::with_conditions(&format, compression),
-            unparsed: Bytes::new(),
-            rows: VecDeque::new(),
-            first_row,
-            read_bytes: 0,
-        }))
+        let reader = ObjectReader::with_conditions(&format, compression);
+        Ok(self
+            .files
+            .read(&object.location)
+            .await?
+            .map(|object| Batches::new(object, reader, first_row)))
     }
 }
 
@@ -94,30 +95,58 @@ pub struct Batches {
     rows: VecDeque<Row>,
     /// Earlier rows are parsed and discarded, because a compressed object cannot be read from the middle.
     first_row: u64,
+    /// What has been returned of the current batch.
+    batch_rows: usize,
+    batch_bytes: usize,
     pub read_bytes: u64,
 }
 
 impl Batches {
+    fn new(object: ObjectDownload, reader: ObjectReader, first_row: u64) -> Self {
+        Batches {
+            object,
+            reader,
+            unparsed: Bytes::new(),
+            rows: VecDeque::new(),
+            first_row,
+            batch_rows: 0,
+            batch_bytes: 0,
+            read_bytes: 0,
+        }
+    }
+
+    /// Whether the last part has ended its batch.
+    pub fn is_batch_complete(&self) -> bool {
+        self.batch_rows >= BATCH_ROWS_MAX
+            || self.batch_bytes >= BATCH_BYTES_MAX
+            || self.is_exhausted()
+    }
+
     pub fn is_exhausted(&self) -> bool {
         self.rows.is_empty() && self.reader.has_ended()
     }
 
-    pub async fn next(&mut self) -> Result<Vec<Row>, JobError> {
-        let mut batch = Vec::new();
-        let mut bytes = 0;
-        while batch.len() < BATCH_ROWS_MAX && bytes < BATCH_BYTES_MAX && !self.is_exhausted() {
+    pub async fn next_part(&mut self) -> Result<Vec<Row>, JobError> {
+        if self.is_batch_complete() {
+            self.batch_rows = 0;
+            self.batch_bytes = 0;
+        }
+        let mut part = Vec::new();
+        let end_bytes = self.batch_bytes + PART_BYTES_MAX;
+        while self.batch_bytes < end_bytes && !self.is_batch_complete() {
             match self.rows.pop_front() {
                 Some(row) if row.index < self.first_row => {}
                 Some(row) => {
-                    bytes +=
+                    self.batch_bytes +=
                         row.item.as_ref().map_or_else(|error| error.to_string().len(), item_bytes);
-                    bytes += row.condition.bytes();
-                    batch.push(row);
+                    self.batch_bytes += row.condition.bytes();
+                    self.batch_rows += 1;
+                    part.push(row);
                 }
                 None => self.parse_piece().await?,
             }
         }
-        Ok(batch)
+        Ok(part)
     }
 
     async fn parse_piece(&mut self) -> Result<(), JobError> {
@@ -131,5 +160,30 @@ impl Batches {
         self.rows =
             if piece.is_empty() { self.reader.finish() } else { self.reader.push(&piece) }.into();
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use meridian_interchange::{Compression, Format};
+    use object_store::memory::InMemory;
+    use object_store::path::Path;
+
+    #[tokio::test]
+    async fn a_batch_of_large_items_is_read_in_parts() {
+        let line =
+            serde_json::json!({"Item": {"a": {"S": "x".repeat(400_000)}}}).to_string() + "\n";
+        let files = Files::new(Arc::new(InMemory::new()));
+        files.put("a", line.repeat(13).into_bytes()).await.unwrap();
+        let object = files.read(&Path::from("a")).await.unwrap().unwrap();
+        let reader = ObjectReader::with_conditions(&Format::DynamoDbJson, Compression::None);
+        let mut batches = Batches::new(object, reader, 0);
+        let mut parts = Vec::new();
+        while !batches.is_exhausted() {
+            let rows = batches.next_part().await.unwrap().len();
+            parts.push((rows, batches.is_batch_complete()));
+        }
+        assert_eq!(parts, [(3, false), (3, false), (3, false), (2, true), (2, true)]);
     }
 }

@@ -133,13 +133,17 @@ impl<'o> Loader<'o> {
                 .admission
                 .admit_background(operation.record.table)
                 .await;
-            let rows = operation.interruptible(batches.next()).await?;
+            let rows = operation.interruptible(batches.next_part()).await?;
             drop(permit);
             let malformed =
                 rows.last().filter(|row| row.item.as_ref().is_err_and(RowError::ends_object));
             let malformed = malformed.map(|row| ObjectEnd::MalformedAt(row.index));
             self.progress.object_bytes = batches.read_bytes;
-            self.load_batch(&source_arn, rows).await?;
+            self.load_part(&source_arn, rows).await?;
+            if !batches.is_batch_complete() {
+                continue;
+            }
+            self.sent_items = self.progress.processed_items;
             if batches.is_exhausted() {
                 return Ok(malformed.unwrap_or(ObjectEnd::Rows(self.progress.row)));
             }
@@ -148,7 +152,7 @@ impl<'o> Loader<'o> {
         }
     }
 
-    async fn load_batch(&mut self, source_arn: &str, rows: Vec<Row>) -> Result<(), JobError> {
+    async fn load_part(&mut self, source_arn: &str, rows: Vec<Row>) -> Result<(), JobError> {
         let table = self.operation.check_may_continue().await?;
         let mut rows: VecDeque<_> = rows.into_iter().map(|row| validate(&table, row)).collect();
         while !rows.is_empty() {
@@ -165,7 +169,6 @@ impl<'o> Loader<'o> {
                 }
             }
         }
-        self.sent_items = self.progress.processed_items;
         Ok(())
     }
 
