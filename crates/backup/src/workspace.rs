@@ -14,8 +14,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// The default of `backup_memory_bytes`.
+/// The default of `backup_memory_bytes` for a process with enough memory.
 pub const MEMORY_BYTES_DEFAULT: u64 = 256 * 1024 * 1024;
+/// The default takes at most this fraction of the memory of the process, unless one reader needs more.
+const PROCESS_MEMORY_DIVISOR: u64 = 8;
 /// Memory for reading one partition: the sort buffer, objects being downloaded and decoded, one block of each
 /// spilled run, and the batches or the export file being written.
 const READER_BYTES_MIN: u64 = 64 * 1024 * 1024;
@@ -27,6 +29,12 @@ const COMPACTION_BYTES: u64 = 24 * 1024 * 1024;
 const SIZINGS_MAX: usize = 8;
 /// The unit of a permit.
 const PERMIT_BYTES: u64 = 1024;
+
+/// The default of `backup_memory_bytes` for a process with this memory limit, which may be unknown.
+pub fn default_memory_bytes(process_bytes: Option<u64>) -> u64 {
+    let Some(process_bytes) = process_bytes else { return MEMORY_BYTES_DEFAULT };
+    (process_bytes / PROCESS_MEMORY_DIVISOR).clamp(READER_BYTES_MIN, MEMORY_BYTES_DEFAULT)
+}
 
 /// Where spill files are created.
 #[derive(Clone)]
@@ -113,5 +121,19 @@ impl LoadPermits {
             loading: Semaphore::new(readers as usize),
             writing: Semaphore::new(1),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_follows_the_memory_of_the_process() {
+        for (process_mib, expected_mib) in [(256_u64, 64_u64), (512, 64), (1024, 128), (8192, 256)]
+        {
+            assert_eq!(default_memory_bytes(Some(process_mib << 20)), expected_mib << 20);
+        }
+        assert_eq!(default_memory_bytes(None), MEMORY_BYTES_DEFAULT);
     }
 }

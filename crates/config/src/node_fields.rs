@@ -306,7 +306,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
     doc(
         "backup_memory_bytes",
         "an integer from 67108864",
-        "256 MiB",
+        "an eighth of the memory, from 64 to 256 MiB",
         "Memory for restores, exports and archive compactions on this node. Reading a partition takes at least 64 MiB, and waits until that is available. Changes that do not fit are sorted in encrypted temporary files in `data_dir`.",
     ),
     doc(

@@ -6,13 +6,14 @@ use anyhow::Context;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, UPLOAD_INTERVAL, Vault};
 use meridian_backup::folder_store::FolderStore;
-use meridian_backup::workspace::MEMORY_BYTES_DEFAULT;
+use meridian_backup::workspace::default_memory_bytes;
 use meridian_base::hex;
 use meridian_config::{
     ARCHIVE, ArchiveConfig, EngineChoice, KeySource, MasterKeys, NodeConfig, StoreConfig,
     VaultConfig,
 };
 use meridian_replica::tasks::backoff::Backoff;
+use meridian_runtime::os;
 use meridian_stores as stores;
 use object_store::ObjectStore;
 use object_store::memory::InMemory;
@@ -87,7 +88,9 @@ fn random_key() -> [u8; 32] {
 pub async fn options(config: &NodeConfig, kind: Kind) -> anyhow::Result<Option<ArchiveOptions>> {
     let options_with = |store: Arc<dyn ObjectStore>, key| ArchiveOptions {
         restore_bytes_per_s_max: Some(config.restore_bytes_per_s_max).filter(|limit| *limit > 0),
-        memory_bytes: config.backup_memory_bytes.unwrap_or(MEMORY_BYTES_DEFAULT),
+        memory_bytes: config
+            .backup_memory_bytes
+            .unwrap_or_else(|| default_memory_bytes(os::memory_bytes())),
         upload_interval: config.archive_interval_s.map_or(UPLOAD_INTERVAL, Duration::from_secs),
         ..ArchiveOptions::new(store, key)
     };
