@@ -69,7 +69,10 @@ impl LogWriter {
         let segment = self.changes(after, SEGMENT.records).await?;
         let LogSegment { partition, first, last, .. } = segment;
         let name = ObjectName::Log { partition, first, last };
-        let bytes = self.objects.put(&name, segment.encode()).await?;
+        let plain = segment.encode();
+        // The upload may wait behind those of all other partitions.
+        drop(segment);
+        let bytes = self.objects.put(&name, plain).await?;
         metrics::counter!("meridian_archive_bytes_total").increment(bytes);
         Ok(UploadedSegment { name, last, bytes })
     }
