@@ -11,7 +11,7 @@ use super::backfill::{Backfill, PAGE};
 use super::index_client::IndexClient;
 use meridian_backup::restore::rate_limit::RateLimit;
 use meridian_base::Position;
-use meridian_partition::{Consumer, ReadLimits, entries_of_change};
+use meridian_partition::{Consumer, IndexEntry, ReadLimits, entries_of_change};
 use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::cursor_saver::CursorSaver;
@@ -132,6 +132,10 @@ impl IndexUpdater {
             let found = entries_of_change(&spec.schema, &self.client.index, record);
             entries.extend(found.map_err(|e| e.to_string())?);
         }
+        debug_assert!(
+            bytes_before_last_image(&entries) < READ_LIMITS.bytes,
+            "an index batch exceeds its bound by more than one entry"
+        );
         self.client.send_changes(entries, page.upto).await?;
         if let Some(oldest) = page.records.iter().find(|record| record.position > lag_after) {
             self.record_lag(oldest.commit_ms);
@@ -149,4 +153,9 @@ impl IndexUpdater {
         metrics::histogram!("meridian_index_lag_seconds", "table" => table, "index" => index)
             .record(Duration::from_millis(lag_ms));
     }
+}
+
+fn bytes_before_last_image(entries: &[IndexEntry]) -> usize {
+    let images = entries.iter().filter_map(|entry| entry.image.as_ref());
+    images.rev().skip(1).map(|image| image.len()).sum()
 }

@@ -85,6 +85,10 @@ pub async fn copy(
             view = returned_view;
             let mut page = page?;
             page.changes.retain(&is_wanted);
+            debug_assert!(
+                bytes_before_last_image(&page.changes) < PAGE.bytes,
+                "a page of a copy exceeds its bound by more than one item"
+            );
             from = page.next;
             if !page.changes.is_empty() {
                 in_flight.push(send_with_retries(replicator, page.changes, Vec::new()));
@@ -97,6 +101,11 @@ pub async fn copy(
             in_flight.next().await;
         }
     }
+}
+
+fn bytes_before_last_image(changes: &[Change]) -> usize {
+    let images = changes.iter().filter_map(|change| change.image.as_ref());
+    images.rev().skip(1).map(|image| image.len()).sum()
 }
 
 /// Sends a batch until it is acknowledged.
