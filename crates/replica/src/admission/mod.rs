@@ -40,6 +40,8 @@ const CLIENT_ACTIVITY: Duration = Duration::from_secs(1);
 const THROTTLING_MEMORY: Duration = Duration::from_secs(5);
 /// The items and bytes in a piece of background work while clients are active.
 const SHORT_CHUNK: Chunk = Chunk { items: 128, bytes: 96 << 10 };
+/// A simulation reduces chunks to the size of its steps, but leaves room for several of its small items.
+const SIMULATED_CHUNK_BYTES_MIN: usize = 512;
 
 /// A kind of work, in descending order of priority except for the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -249,7 +251,9 @@ impl Admission {
 
     /// Reduces the size of a chunk of background work if point requests would have to wait for it.
     pub fn limit_chunk(&self, largest: Chunk) -> Chunk {
-        let largest = Chunk { items: rt::batch_size(largest.items), ..largest };
+        let bytes_max = rt::knobs().step_bytes.unwrap_or(usize::MAX).max(SIMULATED_CHUNK_BYTES_MIN);
+        let largest =
+            Chunk { items: rt::batch_size(largest.items), bytes: largest.bytes.min(bytes_max) };
         if !self.has_clients() {
             return largest;
         }

@@ -13,6 +13,8 @@ use meridian_runtime::Planted;
 const SEARCH_SEEDS_MAX: usize = 160;
 /// The maximum number of seeds that are examined, so that a search ends even if no plan meets the bug's requirements.
 const CANDIDATE_SEEDS_MAX: u64 = 10_000_000;
+/// With steps up to this size, the old images of any two items exceed the bound of a command.
+const TINY_STEP_BYTES_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bug {
@@ -131,6 +133,7 @@ pub const BUGS: &[Bug] = &[
     bug("early-expiry", Planted::EarlyExpiry, &[Event::TimeToLive, Event::RegionsSeparated])
         .rare()
         .violating("time-to-live"),
+    bug("unbounded-expiry", Planted::UnboundedExpiry, &[Event::TimeToLive]).violating("no-panic"),
     bug("early-index-handover", Planted::EarlyIndexHandover, &[])
         .splitting(ITEMS)
         .violating("indexes"),
@@ -313,7 +316,10 @@ impl Bug {
             // The home region is never evacuated, and the routers prefer the first region.
             let moves_routers = self.property != Some("counters") || plan.home != 0;
             let needs_policy = self.planted == Planted::RouterFollowsAutomaticLoss;
+            let needs_tiny_steps = self.planted == Planted::UnboundedExpiry;
+            let has_tiny_steps = plan.step_bytes.is_some_and(|bytes| bytes <= TINY_STEP_BYTES_MAX);
             sleeps
+                && (has_tiny_steps || !needs_tiny_steps)
                 && (plan.auto_fail_ms.is_some() || !needs_policy)
                 && moves_routers
                 && plan

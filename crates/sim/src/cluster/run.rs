@@ -84,6 +84,7 @@ fn run_on_current_thread(seed: u64, settings: Settings) -> Outcome {
         point_cost_max: plan.point_cost_max,
         shard_interval_ms: plan.enables(Event::ShardRollover).then_some(SHARD_INTERVAL_MS),
         batch_size_max: plan.batch_size_max,
+        step_bytes: plan.step_bytes,
     });
     disk::set_sync_ms_max(plan.sync_ms_max);
     disk::set_stalls(false);

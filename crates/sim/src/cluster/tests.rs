@@ -14,3 +14,12 @@ fn a_planted_bug_is_found_and_replays() {
         outcomes.find(|(it, _)| bug.is_revealed_by(it)).expect("no seed finds it");
     assert_eq!(run(found.seed, &settings), found);
 }
+
+#[test]
+fn expiry_without_a_bound_in_bytes_is_found() {
+    let bug = Bug::named("unbounded-expiry").unwrap();
+    let mut outcomes = bug.runs().take(5).map(|(seed, settings)| run(seed, &settings));
+    let found = outcomes.find(|it| bug.is_revealed_by(it)).expect("no seed finds it");
+    let violations = format!("{:?}", found.violations);
+    assert!(violations.contains("a command exceeds its bound in bytes"), "{violations}");
+}

@@ -7,6 +7,7 @@ mod chances;
 mod placement;
 mod script;
 mod shape;
+mod sizes;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,8 @@ pub struct Plan {
     pub point_cost_max: Option<u64>,
     /// Makes backfills, jobs and scans take many batches.
     pub batch_size_max: Option<usize>,
+    /// Makes expiry, transactions and replicated batches take many commands.
+    pub step_bytes: Option<usize>,
     /// The level at which the cluster is bootstrapped.
     pub feature_level: FeatureLevel,
     /// The longest time for which a proposal or a planner's step is held.
@@ -101,6 +104,7 @@ impl Plan {
             index_batch_interval: random.chance(250).then_some(Duration::from_secs(2)),
             point_cost_max: random.chance(200).then_some(2),
             batch_size_max: random.chance(400).then(|| 3 + random.index(6)),
+            step_bytes: sizes::draw_step_bytes(seed),
             feature_level: FeatureLevel::LATEST,
             hold_ms_max: if random.chance(150) { 60_000 } else { 15_000 },
             enabled_events: BTreeSet::new(),

@@ -30,3 +30,21 @@ fn removing_steps_leaves_the_others_unchanged() {
     plan.keep_steps(&[1, last].into());
     assert_eq!(plan.steps, [all[1], all[last]]);
 }
+
+#[test]
+fn half_of_the_seeds_have_steps_from_one_byte_to_16_kib() {
+    let steps = Vec::from_iter(plans().filter_map(|plan| plan.step_bytes));
+    assert!((400..600).contains(&steps.len()));
+    assert_eq!(steps.iter().min(), Some(&1));
+    assert!((8_192..16_384).contains(steps.iter().max().unwrap()));
+}
+
+#[test]
+fn most_items_are_small_and_a_few_have_kilobytes() {
+    let plan = plans().find(|plan| plan.splits == SplitLimits::default()).unwrap();
+    let size = |value| plan.sized_item("k", value).to_string().len();
+    let mut sizes = Vec::from_iter((0..1_000).map(size));
+    sizes.sort_unstable();
+    assert!(sizes[750] < 100);
+    assert!((2_000..8_400).contains(&sizes[990]));
+}

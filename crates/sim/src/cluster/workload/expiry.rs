@@ -10,7 +10,7 @@ use crate::cluster::record::changes::{Change, EXPIRES};
 use crate::cluster::record::event::Event;
 use crate::cluster::workload::client::Client;
 use crate::cluster::workload::global::{WriteResult, send_puts};
-use crate::cluster::workload::tables::{self, ITEMS, SESSIONS};
+use crate::cluster::workload::tables::{ITEMS, SESSIONS};
 use crate::cluster::world::World;
 use meridian_base::TableId;
 use meridian_runtime as rt;
@@ -37,7 +37,7 @@ pub async fn write(mut client: Client, table: &str) -> Vec<WriteResult> {
         let random = &mut client.random;
         let key = format!("e{}", journal.elapsed_ms() / WINDOW_STEP_MS + random.below(WINDOW_KEYS));
         let value = client.world.next_number();
-        let mut item = tables::item(&key, value);
+        let mut item = client.world.plan.sized_item(&key, value);
         if random.chance(900) {
             let lifetime_s = if random.chance(850) {
                 random.between(0, LIFETIME_S_MAX)

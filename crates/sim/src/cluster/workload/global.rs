@@ -76,7 +76,8 @@ pub async fn put_new(client: &mut Client, table: &str) -> Option<WriteResult> {
 pub async fn write_scratch(mut client: Client) {
     while client.think(600).await {
         let value = client.world.next_number();
-        let body = json!({"TableName": SCRATCH, "Item": tables::item(&format!("s{value}"), value)});
+        let item = client.world.plan.sized_item(&format!("s{value}"), value);
+        let body = json!({"TableName": SCRATCH, "Item": item});
         if client.attempt(Operation::PutItem, &body).await.is_ok() {
             client.world.journal.count(Event::WriteAcknowledged);
         }
@@ -85,16 +86,18 @@ pub async fn write_scratch(mut client: Client) {
 
 async fn put(client: &mut Client, table: &str, key: &str) -> Option<WriteResult> {
     let value = client.world.next_number();
-    let body = json!({"TableName": table, "Item": tables::item(key, value)});
+    let item = client.world.plan.sized_item(key, value);
+    let body = json!({"TableName": table, "Item": item});
     send_puts(client, Operation::PutItem, &body).await.map(|outcome| outcome(value))
 }
 
 /// Puts items into [`ITEMS`] in one transaction.
 async fn put_together(client: &mut Client, keys: [String; 2]) -> Vec<WriteResult> {
     let items = keys.map(|key| (key, client.world.next_number()));
-    let puts = items.each_ref().map(
-        |(key, value)| json!({"Put": {"TableName": ITEMS, "Item": tables::item(key, *value)}}),
-    );
+    let puts = items.each_ref().map(|(key, value)| {
+        let item = client.world.plan.sized_item(key, *value);
+        json!({"Put": {"TableName": ITEMS, "Item": item}})
+    });
     let outcome =
         send_puts(client, Operation::TransactWriteItems, &json!({"TransactItems": puts})).await;
     items.into_iter().filter_map(|(_, value)| Some(outcome?(value))).collect()
