@@ -306,12 +306,12 @@ groups:
           summary: 'The archive of {{ $labels.table }} is {{ $value | humanizeDuration }} behind: the loss of the cluster would cost so much now'
           runbook: docs/operations/backups.md
       - alert: MeridianArchiveFails
-        expr: increase(meridian_archive_failures_total[5m]) > 3
+        expr: increase(meridian_archive_failures_total[5m]) > 3 or meridian_partitions_unarchived > 0
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: 'Partitions are not archived; `admin tasks` says why'
+          summary: 'Partitions are not archived; `admin status` says why'
           runbook: docs/operations/backups.md
       - alert: MeridianArchiveDamaged
         expr: increase(meridian_archive_damaged_total[1h]) > 0
@@ -392,4 +392,21 @@ groups:
           severity: warning
         annotations:
           summary: 'A request or a background task panicked, which is a defect; see the log and `admin tasks`'
+          runbook: docs/operations/lost-node.md
+      # Tasks also fail while a node is unreachable, which has its own alert.
+      - alert: MeridianTaskFails
+        expr: meridian_tasks_failing > 0 unless on () min(meridian_transport_connected) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A background task of {{ $labels.instance }} keeps failing or panicking; `admin tasks` says why'
+          runbook: docs/operations/lost-node.md
+      - alert: MeridianListenerExhausted
+        expr: meridian_listener_exhausted > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} refuses new clients or requests for lack of {{ $labels.resource }}'
           runbook: docs/operations/lost-node.md

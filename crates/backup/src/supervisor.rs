@@ -28,6 +28,8 @@ pub struct ArchiveSupervisor {
     hosted: Arc<HostedPartition>,
     /// The archiver, with the term and the settings of its start, and whether the partition was sealed then.
     archiving: Option<((u64, Recovery, bool), Task)>,
+    /// Stands in for the archiver's report while the archiver cannot start.
+    unarchived_report: Option<TaskReporter>,
     restoring: Option<(u64, Task)>,
     /// Shows why a restore cannot start.
     unconfigured_report: Option<TaskReporter>,
@@ -42,6 +44,7 @@ impl ArchiveSupervisor {
             archive,
             hosted,
             archiving: None,
+            unarchived_report: None,
             restoring: None,
             unconfigured_report: None,
             backing_up: BTreeMap::new(),
@@ -100,10 +103,27 @@ impl ArchiveSupervisor {
         );
     }
 
+    /// Shows in the status that recovery is enabled, but that no archiver runs.
+    fn report_unarchived(&mut self) {
+        let is_configured = self.archive.is_configured();
+        if self.unarchived_report.is_none() && !is_configured {
+            self.warn_unarchived("point-in-time recovery is enabled");
+        }
+        let report = self.unarchived_report.get_or_insert_with(|| {
+            let report = self.hosted.tasks.begin("archive", "start");
+            report.record_preparing();
+            report
+        });
+        if !is_configured {
+            report.record_failure("point-in-time recovery is enabled, but the node has no archive");
+        }
+    }
+
     /// Starts or stops the archiver. Returns false if this must be retried.
     async fn reconcile_archiver(&mut self, term: u64, table: &TableRecord) -> bool {
         let Some(recovery) = table.own.recovery else {
             self.archiving = None;
+            self.unarchived_report = None;
             let id = table.id;
             let has_recovery = |state: &RegionState| {
                 state.table_by_id(id).is_some_and(|table| table.own.recovery.is_some())
@@ -120,12 +140,10 @@ impl ArchiveSupervisor {
         }
         self.archiving = None;
         let Some(objects) = self.archive.objects_of(Subject::Table(table.id)) else {
-            if self.archive.is_configured() {
-                return false;
-            }
-            self.warn_unarchived("point-in-time recovery is enabled");
-            return true;
+            self.report_unarchived();
+            return false;
         };
+        self.unarchived_report = None;
         let archive = Arc::clone(&self.archive);
         let hosted = Arc::clone(&self.hosted);
         let log = LogWriter { hosted: Arc::clone(&hosted), objects: Arc::clone(&objects) };
@@ -177,6 +195,7 @@ impl LeaderTask for ArchiveSupervisor {
         let state = self.archive.node.control.region_state();
         let (Some(term), Some(table)) = (term, state.table_by_id(self.hosted.spec.table)) else {
             (self.archiving, self.restoring, self.unconfigured_report) = (None, None, None);
+            self.unarchived_report = None;
             self.backing_up.clear();
             return Ok(None);
         };

@@ -12,6 +12,7 @@ use meridian_control::region::RegionState;
 use meridian_partition::Consumer;
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::disk_space::DiskFault;
+use meridian_replica::health::failing_tasks;
 use meridian_replica::health::observe::{self, Scope};
 use meridian_replica::messages::control::{ControlResponse, Observation};
 use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse};
@@ -77,7 +78,7 @@ async fn watch_region(node: &NodeContext) {
     }
 }
 
-/// Updates the gauges of this node's replicas, its region's tables and the lost regions.
+/// Updates the gauges of this node's replicas and tasks, its region's tables and the lost regions.
 fn update_gauges(node: &NodeContext, state: &RegionState) {
     let hosted = node.hosting.partitions();
     let count = |predicate: fn(&HostedPartition) -> bool| {
@@ -116,6 +117,9 @@ fn update_gauges(node: &NodeContext, state: &RegionState) {
     let learners = state.partitions().values().flat_map(|record| &record.replicas.learners);
     let incoming = learners.filter(|learner| learner.node == node.id());
     metrics::gauge!("meridian_replicas_incoming").set(incoming.count() as f64);
+    let tasks = failing_tasks::find(node);
+    metrics::gauge!("meridian_tasks_failing").set(tasks.failures.len() as f64);
+    metrics::gauge!("meridian_partitions_unarchived").set(f64::from(tasks.unarchived_partitions));
     let tables = state.tables().values().filter(|table| table.is_visible());
     metrics::gauge!("meridian_tables").set(tables.count() as f64);
     for (name, region) in node.control.global_state().regions() {

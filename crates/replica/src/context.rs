@@ -87,6 +87,8 @@ pub struct NodeContext {
     pub liveness_round: watch::Sender<Arc<LivenessRound>>,
     /// The background tasks that belong to no single partition.
     pub tasks: Arc<TaskBoard>,
+    /// What the client listener has run out of, while it refuses all new work. The process that runs the node sets it.
+    pub exhausted_resource: watch::Sender<Option<&'static str>>,
     /// The term in which this node leads the region group, once it has applied everything from earlier terms.
     pub confirmed_term: watch::Sender<Option<u64>>,
     /// True once the node has begun to stop.

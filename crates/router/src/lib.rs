@@ -476,9 +476,11 @@ impl Router {
         let local_regional = regional.as_ref().map(TcpListener::local_addr).transpose()?;
         let global = serving(clients, false);
         let regional = regional.map(|it| serving(it, true));
-        let clients =
+        let mut clients =
             HttpServer::start_pair(global, regional, tls.for_clients(), Switch::new(), limits)?;
-        let edge = Arc::new(admin::RouterAdmin::new(shared.clone(), guard, metrics));
+        let (exhaustion, exhausted) = watch::channel(None);
+        clients.report_exhaustion(exhaustion);
+        let edge = Arc::new(admin::RouterAdmin::new(shared.clone(), guard, metrics, exhausted));
         let limits = ListenLimits::for_admin();
         let admin = HttpServer::start_with(admin, tls.for_admin(), Switch::new(), limits, edge)?;
         let mut tasks = JoinSet::new();

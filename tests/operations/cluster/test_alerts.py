@@ -36,6 +36,8 @@ GAUGES = {
     "MeridianDiskLost": ("meridian_disk_lost", 1, 0),
     "MeridianDiskUnchecked": ("meridian_disk_check_failed", 1, 0),
     "MeridianReplicasBehind": ("meridian_replicas_behind", 2, 0),
+    "MeridianTaskFails": ("meridian_tasks_failing", 1, 0),
+    "MeridianListenerExhausted": ('meridian_listener_exhausted{resource="memory"}', 1, 0),
     "MeridianCertificateExpires": ("meridian_tls_certificate_days_left", 3, 300),
     "MeridianAccessKeysUnusable": ("meridian_identities_usable", 0, 1),
     "MeridianPartitionOversized": ("meridian_partitions_oversized", 1, 0),

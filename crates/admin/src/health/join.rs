@@ -51,6 +51,8 @@ fn add_status(mut combined: ClusterStatus, other: ClusterStatus) -> ClusterStatu
     combined.archive_failures.extend(other.archive_failures);
     combined.disk_findings.retain(|it| !other.disk_findings.contains(it));
     combined.disk_findings.extend(other.disk_findings);
+    combined.task_findings.extend(other.task_findings);
+    combined.exhausted_listeners.extend(other.exhausted_listeners);
     combined.unavailable_tables.extend(other.unavailable_tables);
     combined.stopped_plans.extend(other.stopped_plans);
     combined.currency.extend(other.currency);

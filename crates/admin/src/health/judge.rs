@@ -14,7 +14,7 @@ use super::evidence::Evidence;
 use super::nodes::{self, NodeCheck};
 use super::report::{NextStep, Report, Runbook};
 use super::routers::{self, RouterCheck};
-use super::{assessments, degradation, outage, problems, replicas, replication};
+use super::{assessments, degradation, outage, problems, processes, replicas, replication};
 use crate::fault::ActiveFault;
 use crate::types::{ClusterStatus, Lag, TableAssessment};
 
@@ -71,6 +71,7 @@ pub fn judge(observed: &Observations<'_>, mut report: Report) -> Report {
     if observed.skipped_regions.is_empty() {
         assessments::find_unknown(status, observed.assessments, &mut report);
     }
+    processes::find(status, &mut report);
     report.merge_effects();
     report
 }

@@ -15,6 +15,7 @@ mod operations;
 pub mod outage;
 pub mod plans;
 pub mod problems;
+mod processes;
 pub mod replicas;
 pub mod replication;
 mod report;

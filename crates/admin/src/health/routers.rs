@@ -2,6 +2,7 @@
 //!
 //! Tested below.
 
+use super::processes::report_exhaustion;
 use super::report::{Cause, Command, Finding, NextStep, Report, Role, Runbook};
 use crate::calls;
 use crate::client::{AdminClient, CallError};
@@ -39,7 +40,14 @@ pub fn status_from_metrics(page: &str) -> Option<RouterStatus> {
     order.sort_by(|left, right| left.value.total_cmp(&right.value));
     let group =
         order.iter().filter_map(|sample| sample.label("region")).map(str::to_owned).collect();
-    Some(RouterStatus { region: current, group: Some(group), regions, ..RouterStatus::default() })
+    let exhausted = series(page, "meridian_listener_exhausted").find(|sample| sample.value > 0.0);
+    Some(RouterStatus {
+        region: current,
+        group: Some(group),
+        regions,
+        exhausted_resource: exhausted.and_then(|it| it.label("resource")).map(str::to_owned),
+        ..RouterStatus::default()
+    })
 }
 
 /// Reports routers that have the same region order but send traffic to different regions.
@@ -223,6 +231,9 @@ fn check_router(url: &str, router: &RouterStatus, status: &ClusterStatus, report
             }
         });
     }
+    if let Some(resource) = &router.exhausted_resource {
+        report_exhaustion(Runbook::Routers, &format!("the router at {url}"), resource, report);
+    }
     find_slow_paths(url, router, report);
 }
 
@@ -260,6 +271,19 @@ mod tests {
         ]});
         assert_eq!(status_from_metrics(page), Some(RouterStatus::from_json(&expected).unwrap()));
         assert_eq!(status_from_metrics("meridian_router_moves_total 0\n"), None);
+    }
+
+    #[test]
+    fn a_router_that_accepts_no_clients_is_a_concern() {
+        let page = "meridian_router_region_current{region=\"eu\"} 1\n\
+                    meridian_router_region_healthy{region=\"eu\"} 1\n\
+                    meridian_listener_exhausted{resource=\"memory\"} 0\n\
+                    meridian_listener_exhausted{resource=\"connections\"} 1\n";
+        let router = status_from_metrics(page).unwrap();
+        let mut report = Report::default();
+        check_router("http://r", &router, &ClusterStatus::default(), &mut report);
+        let [concern] = &report.concerns[..] else { panic!("{report:?}") };
+        assert!(concern.what.starts_with("the router at http://r accepts no new clients"));
     }
 
     #[test]

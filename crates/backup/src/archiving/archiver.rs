@@ -107,6 +107,9 @@ impl Archiver {
     pub fn start(self) -> Task {
         // Registered first, so that the partition cannot sleep before the task is polled.
         let report = self.hosted.tasks.begin("archive", "");
+        if self.hosted.replica.marks().seal.is_none() {
+            report.record_preparing();
+        }
         Task::start_isolated(self.run(report))
     }
 
@@ -169,6 +172,7 @@ impl Archiver {
             self.stored_watermark(self.hosted.spec.partition).await?.as_ref().map(watermark_order);
         let watermark = last_watermark.map(|(position, _)| position).unwrap_or_default();
         let mut progress = self.resume(cursor, watermark, inherited_base).await?;
+        report.record_prepared();
         // The first watermark of a term is always the partition's own.
         let mut tail: Option<Tail> = None;
         // The last closed time that the partition's own segments cover.

@@ -201,9 +201,10 @@ impl RunningNode {
         let notice = edge.shutdown_notice();
         let limits = ListenLimits::for_clients(Budget::current().clients);
         let tls = &config.tls;
-        let clients = edge
+        let mut clients = edge
             .serve(clients, tls.for_clients(), admin.switch.clone(), limits)
             .context("cannot start the client listener")?;
+        clients.report_exhaustion(node.context.exhausted_resource.clone());
         admin.serve(&config)?;
         tracing::info!(
             node = config.node_id,

@@ -8,10 +8,10 @@ use crate::node::Node;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{
-    ArchiveFailure, ClusterStatus, Consistency, Digest, GroupStatus, IdentitiesStatus,
-    IndexDifference, ItemPage, NodeState, NodeStatus, PartitionStatus, RegionState, RegionSummary,
-    ReplicaState, ReplicaUsage, Replicas, Table, TableReplica, TableState, Tables, TrimmedStream,
-    VersionedItem,
+    ArchiveFailure, ClusterStatus, Consistency, Digest, ExhaustedListener, GroupStatus,
+    IdentitiesStatus, IndexDifference, ItemPage, NodeState, NodeStatus, PartitionStatus,
+    RegionState, RegionSummary, ReplicaState, ReplicaUsage, Replicas, Table, TableReplica,
+    TableState, Tables, TaskFinding, TrimmedStream, VersionedItem,
 };
 use meridian_base::{GroupId, hex};
 use meridian_comparison::reports;
@@ -60,6 +60,8 @@ pub async fn status(node: &Node) -> ClusterStatus {
             trimmed_streams,
             archive_failures,
             disk_faults,
+            task_failures,
+            exhausted_resources,
             ..
         },
         versions,
@@ -138,6 +140,18 @@ pub async fn status(node: &Node) -> ClusterStatus {
         node: id.0,
         error,
     });
+    let task_findings = task_failures.into_iter().map(|(id, failure)| TaskFinding {
+        region: node.context.options.region.clone(),
+        node: id.0,
+        task: failure.task,
+        error: failure.error,
+        is_panic: failure.is_panic,
+    });
+    let exhausted = exhausted_resources.into_iter().map(|(id, resource)| ExhaustedListener {
+        region: node.context.options.region.clone(),
+        node: id.0,
+        resource,
+    });
     let outage = super::readiness::outage(node);
     ClusterStatus {
         unavailable_tables: outage.tables,
@@ -147,6 +161,8 @@ pub async fn status(node: &Node) -> ClusterStatus {
         backup_plans: meridian_backup::plans::checks::list(&node.plans),
         archive_failures: archive_failures.collect(),
         disk_findings: super::health::disk_findings(node, disk_faults),
+        task_findings: task_findings.collect(),
+        exhausted_listeners: exhausted.collect(),
         triggers: [triggers, outage.triggers].concat(),
         incomplete_regions: incomplete_regions(node),
         stalled_operations: super::operations::stalled_operations(node),

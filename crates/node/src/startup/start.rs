@@ -227,6 +227,7 @@ impl Node {
             replica_health,
             identity_file,
             tasks: Arc::default(),
+            exhausted_resource: watch::Sender::new(None),
             confirmed_term: watch::Sender::new(None),
             stop: watch::Sender::new(false),
             options,

@@ -1,8 +1,10 @@
 //! The supervision of background tasks, as `admin tasks` shows it.
 
-use crate::cluster_tests::harness::testing::{eventually, make_table, options, put};
+use crate::cluster_tests::harness::testing::{eventually, make_table, options, put, set_recovery};
 use async_trait::async_trait;
+use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_admin::types::ClusterStatus;
 use meridian_node::Node;
 use meridian_replica::options::DataDir;
 use meridian_replica::tasks::leader_tasks::{self, LeaderTask, NextTick};
@@ -36,6 +38,10 @@ async fn start(folder: &Path, free: &Arc<AtomicU64>) -> Arc<Node> {
 
 async fn rows(node: &Node, list: &str) -> Vec<Value> {
     node.call(AdminCall::Tasks).await.unwrap()[list].as_array().unwrap().clone()
+}
+
+async fn status(node: &Node) -> ClusterStatus {
+    ClusterStatus::from_json(&node.call(AdminCall::Status).await.unwrap()).unwrap()
 }
 
 /// The row of a task; null if there is none.
@@ -162,6 +168,10 @@ async fn a_node_task_that_panics_is_reported_and_restarted() {
         row(&node, "failing", "disk space").await["failures"].as_u64() >= Some(2)
     })
     .await;
+    eventually("the status names it", async || {
+        status(&node).await.task_findings.iter().any(|it| it.task == "disk space" && it.is_panic)
+    })
+    .await;
     put(&node, "k", "the node still serves").await;
     free.store(FREE_BYTES_MIN - 1, Ordering::Relaxed);
     eventually("it watches the disk again", async || node.context.disk_space.refuses_writes())
@@ -170,6 +180,30 @@ async fn a_node_task_that_panics_is_reported_and_restarted() {
     let row = row(&node, "tasks", "disk space").await;
     assert!(row["working"] == 1 && row["panics"].as_u64() >= Some(2), "{row}");
     assert!(row["last_error"].as_str().unwrap().contains("panicked"), "{row}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_shows_recovery_that_cannot_begin() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(folder.path(), &Arc::new(AtomicU64::new(u64::MAX))).await;
+    set_recovery(&node, Some(1)).await;
+    eventually("the missing archive is reported", async || {
+        status(&node).await.archive_failures.iter().any(|it| it.error.contains("has no archive"))
+    })
+    .await;
+    set_recovery(&node, None).await;
+    eventually("the finding ends", async || status(&node).await.archive_failures.is_empty()).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_shows_an_exhausted_listener() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = start(folder.path(), &Arc::new(AtomicU64::new(u64::MAX))).await;
+    assert!(status(&node).await.exhausted_listeners.is_empty());
+    node.context.exhausted_resource.send_replace(Some("memory"));
+    assert_eq!(status(&node).await.exhausted_listeners[0].resource, "memory");
     node.stop().await;
 }
 

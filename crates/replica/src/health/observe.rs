@@ -3,10 +3,10 @@
 
 use crate::context::NodeContext;
 use crate::health::disk_space::DiskFault;
+use crate::health::failing_tasks::{self, TaskFindings};
 use crate::messages::control::{
-    ControlRequest, ControlResponse, LearnerProgress, Observation, decode, encode,
+    ControlRequest, ControlResponse, LearnerProgress, Observation, TaskFailure, decode, encode,
 };
-use crate::tasks::task_board::TaskState;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::PartitionId;
@@ -21,9 +21,6 @@ use std::time::Duration;
 
 /// How long a node may take to report its groups.
 const OBSERVE_TIMEOUT: Duration = Duration::from_millis(500);
-const ARCHIVE_TASKS: [&str; 4] = ["archive", "archive audit", "backup", "backup plans"];
-/// The consecutive failures after which one of these tasks is reported. Fewer are usual during a change of leaders.
-const FAILURES_MIN: u32 = 3;
 /// Entries by which a member that is caught up may lag.
 const CAUGHT_UP_ENTRIES: u64 = 256;
 
@@ -122,6 +119,9 @@ pub fn local_report(node: &NodeContext, scope: &Scope) -> ControlResponse {
     // Nodes of release 0.1.0 know only this flag as a reason to keep replicas and leaderships off a node.
     let short_of_room = node.disk_space.is_short() || wrong_clock;
     let trimmed_streams = node.disk_space.early_trims().iter().map(|table| table.0).collect();
+    let tasks =
+        if *scope == Scope::All { failing_tasks::find(node) } else { TaskFindings::default() };
+    let exhausted_resource = *node.exhausted_resource.borrow();
     ControlResponse::Observed {
         groups: led.collect(),
         silent_ms: silent,
@@ -130,7 +130,9 @@ pub fn local_report(node: &NodeContext, scope: &Scope) -> ControlResponse {
         room_bytes: node.disk_space.spare_bytes(),
         trimmed_streams,
         has_no_cluster: node.identity_file.cluster().is_none(),
-        archive_failure: (*scope == Scope::All).then(|| archive_failure(node)).flatten(),
+        archive_failure: tasks.archive_failure,
+        task_failures: tasks.failures,
+        exhausted_resource: exhausted_resource.map(str::to_owned),
         disk_fault: node.disk_space.fault(),
         is_intact: node.feature_level().allows(Feature::IntactEngines) && is_intact(node),
     }
@@ -143,22 +145,6 @@ fn is_intact(node: &NodeContext) -> bool {
         && node.disk_space.fault() != Some(DiskFault::Lost)
         && node.replica_health.has_caught_up()
         && node.replica_health.lagging_replica_count() == 0
-}
-
-/// The error of the archiving or backup task that has been failing longest.
-fn archive_failure(node: &NodeContext) -> Option<String> {
-    let hosted = node.hosting.partitions();
-    let tasks =
-        hosted.iter().map(|one| &one.tasks).chain([&node.tasks]).flat_map(|board| board.all());
-    let failures = tasks.filter(|task| ARCHIVE_TASKS.contains(&task.name)).filter_map(|task| {
-        match task.state {
-            TaskState::Failing { error, attempts, since } if attempts >= FAILURES_MIN => {
-                Some((since, error))
-            }
-            _ => None,
-        }
-    });
-    failures.max().map(|(_, error)| error)
 }
 
 pub fn to_observed(leader: NodeId, report: Observation) -> Observed {
@@ -198,6 +184,9 @@ pub struct RegionObservation {
     /// Why nodes cannot archive or back up.
     pub archive_failures: BTreeMap<NodeId, String>,
     pub disk_faults: BTreeMap<NodeId, DiskFault>,
+    pub task_failures: Vec<(NodeId, TaskFailure)>,
+    /// What the client listeners of nodes have run out of.
+    pub exhausted_resources: BTreeMap<NodeId, String>,
 }
 
 /// The report of each node of the region. Nodes that do not respond are omitted.
@@ -232,6 +221,8 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> RegionObservat
             has_no_cluster,
             archive_failure,
             disk_fault,
+            task_failures,
+            exhausted_resource,
             ..
         } = response
         else {
@@ -241,6 +232,8 @@ pub async fn observe_region(node: &NodeContext, scope: &Scope) -> RegionObservat
         seen.trimmed_streams.extend(trimmed_streams.into_iter().map(TableId));
         seen.archive_failures.extend(archive_failure.map(|error| (leader, error)));
         seen.disk_faults.extend(disk_fault.map(|fault| (leader, fault)));
+        seen.task_failures.extend(task_failures.into_iter().map(|failure| (leader, failure)));
+        seen.exhausted_resources.extend(exhausted_resource.map(|resource| (leader, resource)));
         if short_of_room {
             seen.held_back.insert(leader);
         }

@@ -309,6 +309,14 @@ pub struct LearnerProgress {
     pub is_receiving_snapshot: bool,
 }
 
+/// A background task that keeps failing or panicking.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskFailure {
+    pub task: String,
+    pub error: String,
+    pub is_panic: bool,
+}
+
 /// The response to a [`ControlRequest`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ControlResponse {
@@ -386,6 +394,12 @@ pub enum ControlResponse {
         /// `Feature::IntactEngines`.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_intact: bool,
+        /// Reported only together with all groups. Older nodes ignore it.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        task_failures: Vec<TaskFailure>,
+        /// What the node's client listener has run out of. Older nodes ignore it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        exhausted_resource: Option<String>,
     },
     Deliveries(Vec<DeliveryProgress>),
     DeliveryMarks(Vec<DeliveryMark>),

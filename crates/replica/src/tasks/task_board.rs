@@ -10,8 +10,11 @@ use std::time::Duration;
 /// How long a task may wait for the global state before it is shown as failing.
 const GLOBAL_STATE_WAIT_S_MAX: u64 = 10;
 
+/// A panic that follows the previous one within this time continues a series.
+const PANIC_SERIES_GAP: Duration = Duration::from_mins(5);
+
 /// The error of a task that panicked. The message of the panic is left out, because it may quote an item.
-const PANICKED: &str = "the task panicked and was restarted; see the log of the node";
+pub(crate) const PANICKED: &str = "the task panicked and was restarted; see the log of the node";
 
 /// The status of one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +24,10 @@ pub struct TaskStatus {
     pub about: String,
     pub state: TaskState,
     pub panics: u64,
+    /// The length of the current series of panics. Unlike a failure, it outlasts the successes between them.
+    pub recent_panics: u32,
+    /// For how long the task has been preparing, if it has announced that and has not become effective yet.
+    pub preparing_for: Option<Duration>,
     /// The age and the text of the most recent error, even if the task has recovered since.
     pub last_error: Option<(Duration, String)>,
 }
@@ -61,9 +68,27 @@ struct Row {
     number: u64,
     entry: Entry,
     panics: u64,
+    /// The time of the last panic, and the length of its series.
+    panic_series: Option<(rt::Instant, u32)>,
+    preparing_since: Option<rt::Instant>,
     last_error: Option<(rt::Instant, String)>,
     is_finished: bool,
     is_suspended: bool,
+}
+
+impl Row {
+    fn recent_panics(&self) -> u32 {
+        match self.panic_series {
+            Some((last, length)) if last.elapsed() < PANIC_SERIES_GAP => length,
+            Some(_) | None => 0,
+        }
+    }
+
+    fn is_irregular(&self) -> bool {
+        matches!(self.entry, Entry::Failing { .. })
+            || self.recent_panics() > 0
+            || self.preparing_since.is_some()
+    }
 }
 
 /// The rows, by the name and the subject of their task.
@@ -88,6 +113,8 @@ impl TaskBoard {
             number,
             entry: Entry::Idle,
             panics: 0,
+            panic_series: None,
+            preparing_since: None,
             last_error: None,
             is_finished: false,
             is_suspended: false,
@@ -116,10 +143,21 @@ impl TaskBoard {
     }
 
     pub fn all(&self) -> Vec<TaskStatus> {
+        self.select(|_| true)
+    }
+
+    /// The tasks that are failing or preparing, or have panicked recently.
+    pub(crate) fn irregular(&self) -> Vec<TaskStatus> {
+        self.select(Row::is_irregular)
+    }
+
+    fn select(&self, is_selected: fn(&Row) -> bool) -> Vec<TaskStatus> {
         let status = |((name, about), row): (&(&'static str, String), &Row)| TaskStatus {
             name,
             about: about.clone(),
             panics: row.panics,
+            recent_panics: row.recent_panics(),
+            preparing_for: row.preparing_since.map(|since| since.elapsed()),
             last_error: row.last_error.as_ref().map(|(at, error)| (at.elapsed(), error.clone())),
             state: match &row.entry {
                 Entry::Idle | Entry::Running { .. } if row.is_finished => TaskState::Finished,
@@ -132,7 +170,7 @@ impl TaskBoard {
                 }
             },
         };
-        self.entries().iter().map(status).collect()
+        self.entries().iter().filter(|(_, row)| is_selected(row)).map(status).collect()
     }
 }
 
@@ -176,6 +214,15 @@ impl TaskReporter {
         });
     }
 
+    /// Reports that the task has no effect until [`TaskReporter::record_prepared`], even if it does not fail.
+    pub fn record_preparing(&self) {
+        self.note(|row| row.preparing_since = Some(rt::now()));
+    }
+
+    pub fn record_prepared(&self) {
+        self.note(|row| row.preparing_since = None);
+    }
+
     /// Reports a success after which more work is pending.
     pub fn record_pending_work(&self) {
         self.note(|row| row.entry = Entry::Running { allows_sleep: false });
@@ -217,7 +264,10 @@ impl TaskReporter {
 
     /// Records a panic as a failed attempt.
     pub(crate) fn record_panic(&self) {
-        self.note(|row| row.panics += 1);
+        self.note(|row| {
+            row.panics += 1;
+            row.panic_series = Some((rt::now(), row.recent_panics().saturating_add(1)));
+        });
         self.record_error(PANICKED.to_owned(), true);
     }
 

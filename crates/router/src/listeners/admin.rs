@@ -15,17 +15,25 @@ use meridian_server::metering::MetricsPage;
 use meridian_server::responses::{answer, is_health_check, json, text};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Handles the requests of a router's admin listener.
 pub(crate) struct RouterAdmin {
     shared: Arc<Shared>,
     guard: Guard,
     metrics: MetricsPage,
+    /// What the client listeners have run out of.
+    exhausted: watch::Receiver<Option<&'static str>>,
 }
 
 impl RouterAdmin {
-    pub(crate) fn new(shared: Arc<Shared>, guard: Guard, metrics: MetricsPage) -> Self {
-        RouterAdmin { shared, guard, metrics }
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        guard: Guard,
+        metrics: MetricsPage,
+        exhausted: watch::Receiver<Option<&'static str>>,
+    ) -> Self {
+        RouterAdmin { shared, guard, metrics, exhausted }
     }
 
     fn ready(&self) -> HttpResponse {
@@ -41,6 +49,8 @@ impl RouterAdmin {
         status.leave_after_ms = Some(self.shared.config.leave_after.as_millis() as u64);
         status.leave_refused_after_ms = Some(self.shared.config.leave_refused_after_ms());
         status.nodes = self.shared.nodes().iter().map(|node| self.node_status(node)).collect();
+        let exhausted = *self.exhausted.borrow();
+        status.exhausted_resource = exhausted.map(str::to_owned);
         self.add_tables(&mut status);
         let paths = self.shared.paths.lock().unwrap_or_else(PoisonError::into_inner);
         for (region, path) in status.regions.iter_mut().zip(paths.iter()) {

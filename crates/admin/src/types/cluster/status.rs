@@ -65,6 +65,10 @@ pub struct ClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disk_findings: Vec<DiskFinding>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub task_findings: Vec<TaskFinding>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exhausted_listeners: Vec<ExhaustedListener>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<crate::types::TriggerProgress>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub table_findings: Vec<crate::types::TableFinding>,
@@ -221,4 +225,25 @@ pub struct DiskFinding {
     pub condition: DiskCondition,
     /// Why the check failed.
     pub error: Option<String>,
+}
+
+/// A background task that keeps failing or panicking.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TaskFinding {
+    pub region: String,
+    pub node: u64,
+    pub task: String,
+    pub error: String,
+    pub is_panic: bool,
+}
+
+/// A node that refuses all new requests or connections of clients.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ExhaustedListener {
+    pub region: String,
+    pub node: u64,
+    /// `memory` or `connections`.
+    pub resource: String,
 }

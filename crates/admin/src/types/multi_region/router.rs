@@ -42,6 +42,9 @@ pub struct RouterStatus {
     pub client_port: Option<u16>,
     pub leave_after_ms: Option<u64>,
     pub leave_refused_after_ms: Option<u64>,
+    /// `memory` or `connections`, while the router refuses all new requests or connections for lack of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exhausted_resource: Option<String>,
     pub nodes: Vec<RoutedNode>,
 }
 

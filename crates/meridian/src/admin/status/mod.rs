@@ -266,6 +266,8 @@ impl Summary {
             "health",
             "archive_failures",
             "disk_findings",
+            "task_findings",
+            "exhausted_listeners",
             "backup_plans",
         ] {
             fields.remove(name);
