@@ -157,7 +157,8 @@ pub fn backend_error(error: BackendError) -> ApiError {
             "The service is currently unavailable. Nothing was applied: try again.".to_owned(),
         ),
         BackendError::ShortOfDisk => ApiError::ServiceUnavailable(
-            "The node that leads this partition is short of disk. Nothing was written: try again."
+            "A node that would store the data is short of disk space. Nothing was written: try again when space has \
+             been freed; `meridian status` names the node."
                 .to_owned(),
         ),
         BackendError::ArchiveUnreadable(reason) => ApiError::ServiceUnavailable(format!(

@@ -111,6 +111,11 @@ impl NodeContext {
                 done => return Ok(done),
             }
         }
+        let state = self.control.region_state();
+        let nodes = state.nodes().keys().copied();
+        if self.disk_space.is_short() || self.disk_space.is_short_on_any(nodes) {
+            return Err(ChangeError::Backend(BackendError::ShortOfDisk));
+        }
         Err(ChangeError::Backend(BackendError::Unavailable { maybe_applied: false }))
     }
 

@@ -1,9 +1,11 @@
 //! Nodes that are short of disk.
 
 use crate::cluster_tests::harness::region::{FREE_MIN, Region};
-use crate::cluster_tests::harness::testing::{TIMEOUT, answered, eventually, get, put, strong_get};
+use crate::cluster_tests::harness::testing::{
+    TIMEOUT, answered, definition, eventually, get, put, strong_get,
+};
 use meridian_admin::Body;
-use meridian_api::backend::{Backend, BackendError};
+use meridian_api::backend::{Backend, BackendError, ChangeError};
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_node::Node;
 use meridian_node::admin::inspect::status;
@@ -81,6 +83,11 @@ async fn a_region_short_of_disk_refuses_writes_reads_on_and_resumes_by_itself() 
         })
         .await;
     }
+    eventually("a new table is refused for the same reason", async || {
+        let created = region.node(1).create_table("new", definition(), Vec::new()).await;
+        matches!(created, Err(ChangeError::Backend(BackendError::ShortOfDisk)))
+    })
+    .await;
     // A little more is not enough for a node that was short.
     region.set_free(1, FREE_MIN);
     assert_eq!(try_put(region.node(1), "refused").await, Err(BackendError::ShortOfDisk));
