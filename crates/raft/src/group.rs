@@ -61,6 +61,8 @@ type ProposalReceiver = openraft::alias::OneshotReceiverOf<Config, ClientWriteRe
 
 /// How long [`Group::purge_log`] waits for the engine.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A larger command would not fit into a peer message. Proposers stay far below this.
+const COMMAND_BYTES_MAX: usize = 60 << 20;
 
 /// The reason why a proposal has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -253,6 +255,7 @@ impl Group {
     #[boxed]
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         rt::intercept(rt::Point::Proposal(&command)).await;
+        self.check_size(&command)?;
         let _token = self.begin_proposal().await?;
         let done = self.raft.client_write(Payload(command)).await.map_err(raft_error)?;
         Ok(Proposed { index: LogIndex(done.log_id.index), response: done.data.0 })
@@ -269,12 +272,23 @@ impl Group {
         if !matches!(self.id, GroupId::Partition(_)) {
             rt::intercept(rt::Point::Proposal(&command)).await;
         }
+        self.check_size(&command)?;
         let token = self.begin_proposal().await?;
         let (responder, done) = ProgressResponder::complete_only();
         let request = self.raft.write(Payload(command));
         let request = request.with_leader(CommittedLeader::new(term)).responder(responder);
         request.await.map_err(|_: Fatal<Config>| ProposeError::Unknown)?;
         Ok(Proposal { done, _token: token })
+    }
+
+    /// An entry that cannot be sent would stall the group, and one that cannot be logged would stop the process.
+    fn check_size(&self, command: &[u8]) -> Result<(), ProposeError> {
+        let bytes = command.len();
+        if bytes > COMMAND_BYTES_MAX {
+            tracing::error!(group = ?self.id, bytes, "a command is too large, and is not proposed");
+            return Err(ProposeError::Unknown);
+        }
+        Ok(())
     }
 
     /// Sets whether another proposal is likely to follow shortly after the last one is applied. If so, the commit

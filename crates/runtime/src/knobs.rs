@@ -110,6 +110,8 @@ pub enum Planted {
     LeaseIgnoresPause,
     /// A pipeline responds to a failed condition without confirming its leadership, or awaiting the writes that it read.
     AnswersAtOnce,
+    /// All items that are due expire in one command, whatever their size.
+    UnboundedExpiry,
 }
 
 /// The default changes nothing.
@@ -128,6 +130,8 @@ pub struct Knobs {
     pub shard_interval_ms: Option<u64>,
     /// Bounds the results of [`batch_size`].
     pub batch_size_max: Option<usize>,
+    /// Replaces the bytes of items at which a partition's command is full.
+    pub step_bytes: Option<usize>,
 }
 
 thread_local! {

@@ -230,7 +230,11 @@ impl Coordinator {
             deadline,
         };
         if parts.len() == 1 {
-            return transaction.commit_in_one_partition(parts, token).await;
+            if let Some(outcome) = transaction.commit_in_one_command(parts, token.clone()).await? {
+                return Ok(outcome);
+            }
+            let actions = writes.iter().map(|one| one.write.clone()).enumerate().collect();
+            parts = Parts::from([(home, actions)]);
         }
         transaction.commit_in_two_phases(parts, token).await
     }
@@ -275,12 +279,13 @@ impl Transaction<'_> {
         }
     }
 
-    /// Commits a transaction whose actions are all on one partition, in one step.
-    async fn commit_in_one_partition(
-        self,
+    /// Commits a transaction whose actions are all on one partition. Returns `None` if its items are too large for one
+    /// command, in which case it has had no effect.
+    async fn commit_in_one_command(
+        &self,
         parts: Parts,
         token: Option<Token>,
-    ) -> Result<TransactWriteOutcome, Failure> {
+    ) -> Result<Option<TransactWriteOutcome>, Failure> {
         let (participant, actions) = parts.into_iter().next().ok_or(BackendError::Internal)?;
         let writes = actions.into_iter().map(|(_, write)| write).collect();
         let step = match token {
@@ -289,13 +294,15 @@ impl Transaction<'_> {
         };
         let (response, ()) =
             join(self.send_first_step(participant, step), self.store_claim()).await;
-        match response? {
-            TransactResponse::Done(done) => Ok(TransactWriteOutcome::Done(done)),
+        let outcome = match response? {
+            TransactResponse::Aborted => return Ok(None),
+            TransactResponse::Done(done) => TransactWriteOutcome::Done(done),
             TransactResponse::Cancelled(causes) => {
-                Ok(TransactWriteOutcome::Cancelled(causes.into_iter().map(reason).collect()))
+                TransactWriteOutcome::Cancelled(causes.into_iter().map(reason).collect())
             }
-            response => outcome_if_retried(&response).ok_or(BackendError::Internal.into()),
-        }
+            response => outcome_if_retried(&response).ok_or(BackendError::Internal)?,
+        };
+        Ok(Some(outcome))
     }
 
     async fn commit_in_two_phases(

@@ -18,7 +18,7 @@ pub(crate) mod tests;
 use crate::header::Consumer;
 use crate::record::{ConflictRecord, Image, ItemState, MissedWrite, ParkedChange, StrandedRecord};
 use crate::split::SealMutation;
-use crate::transact::{Decision, Intent, TokenRecord, TransactId};
+use crate::transact::{Decision, IntendedWrite, Intent, TokenRecord, TransactId};
 use meridian_base::{
     Announcement, Cause, Hlc, Incarnation, Origin, PartitionId, Position, RegionId, Sequence,
     Version, VersionVector,
@@ -135,6 +135,21 @@ impl Mutation {
             | Mutation::Intent { key, .. } => Some(key),
             Mutation::Park(parked) => Some(&parked.change.key),
             _ => None,
+        }
+    }
+
+    /// The size of the encoded items that the mutation carries.
+    pub(crate) fn image_bytes(&self) -> usize {
+        let bytes = |image: &Option<Image>| image.as_ref().map_or(0, Image::len);
+        match self {
+            Mutation::Item(item) => bytes(&item.image) + bytes(&item.old),
+            Mutation::Rebase { state, .. } => bytes(&state.image),
+            Mutation::Park(parked) => bytes(&parked.change.image),
+            Mutation::Intent { intent: Some(intent), .. } => match &intent.intended {
+                IntendedWrite::NewState(Some((image, _))) => image.len(),
+                IntendedWrite::NewState(None) | IntendedWrite::Unchanged => 0,
+            },
+            _ => 0,
         }
     }
 }

@@ -7,11 +7,11 @@
 //!
 //! - A write updates the expiry index in the same command.
 //! - An item is deleted only at or after the time in its TTL attribute.
-//! - One call of [`Evaluator::expire`] reads, and adds to the batch, at most [`EXPIRED_BYTES_MAX`] and one more item.
+//! - One call of [`Evaluator::expire`] reads, and adds to the batch, at most [`STEP_BYTES`] and one more item.
 //!
 //! Tested by `evaluator/tests/expiry.rs`.
 
-use super::Evaluator;
+use super::{Evaluator, STEP_BYTES};
 use crate::command::{ItemMutation, Mutation, Note};
 use crate::layout;
 use crate::record::{Image, ItemState, decode_image};
@@ -24,9 +24,6 @@ use std::ops::Bound;
 /// An item whose expiry time is older than this is not deleted, because the attribute is probably not a timestamp (AWS:
 /// five years).
 const PAST_MAX_S: u64 = 5 * 365 * 24 * 3600;
-/// The item bytes after which one pass ends. With a stream or an index, each deletion carries its old image into the
-/// Raft entry.
-const EXPIRED_BYTES_MAX: usize = 1 << 20;
 
 /// An item's expiry time before and after a write, in seconds since the epoch.
 pub(super) type ExpiryMove = (Option<u64>, Option<u64>);
@@ -78,7 +75,7 @@ pub fn next_expiry_s(
 }
 
 /// Scans at most `limit` items after a key for expiry times that the expiry index lacks. Also returns the key after
-/// which the scan resumes.
+/// which the scan resumes. It ends early once it has found a step of items, which the evaluator must read again.
 pub fn find_unindexed_expiries(
     view: &dyn View,
     spec: &crate::PartitionSpec,
@@ -94,6 +91,7 @@ pub fn find_unindexed_expiries(
     let mut found = Vec::new();
     let mut next = None;
     let mut scanned = 0usize;
+    let mut found_bytes = 0;
     let mut scan_error = None;
     view.scan(range, &mut |key, value| {
         let encoded = layout::encoded_key_of(key);
@@ -107,7 +105,10 @@ pub fn find_unindexed_expiries(
             }
         });
         match missing_entry {
-            Ok(Some(due)) => found.push((due, encoded.to_vec())),
+            Ok(Some(due)) => {
+                found.push((due, encoded.to_vec()));
+                found_bytes += value.len();
+            }
             Ok(None) => {}
             Err(error) => {
                 scan_error = Some(error);
@@ -115,7 +116,7 @@ pub fn find_unindexed_expiries(
             }
         }
         scanned += 1;
-        if scanned < limit {
+        if scanned < limit && found_bytes < STEP_BYTES {
             return Control::Continue(());
         }
         next = Some(encoded.to_vec());
@@ -193,7 +194,7 @@ impl Evaluator {
         let mut sequence = None;
         let mut read_bytes = 0;
         for (scheduled_s, key) in due {
-            if read_bytes >= EXPIRED_BYTES_MAX {
+            if read_bytes >= self.step_bytes {
                 break;
             }
             let is_blocked = self.marks.freeze.is_some() || self.transactions.has_intent(&key);

@@ -17,6 +17,8 @@
 //! - Commit times never decrease within a partition, even across leaders. The exception is
 //!   multi-partition transactions, whose writes share one commit time; the commit times of a single
 //!   item still never decrease. No commit time is assigned at or below a closed one.
+//! - A request for many items is evaluated in *steps* of about [`STEP_BYTES`], and its caller seals the batch between
+//!   them. Only a single-partition transaction, which must be atomic, may take [`ATOMIC_STEPS_MAX`] steps at once.
 //!
 //! Tested by `evaluator/tests.rs`, against a naive model, with applied and dropped batches.
 
@@ -44,7 +46,7 @@ use crate::PartitionError;
 use crate::command::{Batch, Command, ItemMutation, Mutation};
 use crate::header::{Freeze, Header, Marks};
 use crate::layout::{self, PartitionSpec};
-use crate::record::{Image, ItemState};
+use crate::record::ItemState;
 use crate::transact::TokenRecord;
 use meridian_base::{Hlc, Incarnation, Position, Sequence, TableId, Version};
 use meridian_model::{GlobalIndex, IndexedVectors, SecondaryIndex};
@@ -56,6 +58,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use stored::GreatestKey;
 use transact::Transactions;
+
+/// The bytes of old and new items after which a step ends, and at which a batch is full.
+pub const STEP_BYTES: usize = 1 << 20;
+/// Suffices to replace the 4 MB of items that DynamoDB allows in a transaction.
+const ATOMIC_STEPS_MAX: usize = 8;
 
 /// The result of evaluating a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,6 +132,9 @@ pub struct Evaluator {
     reserves_versions: bool,
     records_missed_writes: bool,
     keys_source_positions: bool,
+    step_bytes: usize,
+    /// Whether this is a partition of a global index, whose batches are bounded by their senders.
+    pub(crate) is_index: bool,
     incarnation: Incarnation,
     /// The sequence of the open batch.
     sequence: Sequence,
@@ -183,6 +193,8 @@ impl Evaluator {
             reserves_versions: false,
             records_missed_writes: false,
             keys_source_positions: false,
+            step_bytes: STEP_BYTES,
+            is_index: false,
             spec,
             incarnation: Incarnation(0),
             sequence: Sequence(1),
@@ -239,6 +251,11 @@ impl Evaluator {
     /// Lets an archived partition record the writes that its change log lacks, which needs feature level 4.
     pub fn set_records_missed_writes(&mut self, records: bool) {
         self.records_missed_writes = records;
+    }
+
+    /// Replaces [`STEP_BYTES`], so that the small items of a simulation reach it.
+    pub fn set_step_bytes(&mut self, bytes: usize) {
+        self.step_bytes = bytes;
     }
 
     fn is_over_limit(&self, now_ms: u64) -> bool {
@@ -307,6 +324,11 @@ impl Evaluator {
         self.open_bytes
     }
 
+    /// Whether the open batch must be sealed before another request or step is evaluated.
+    pub fn is_full(&self) -> bool {
+        self.open_bytes >= self.step_bytes
+    }
+
     /// The sequence of the open batch.
     pub fn open_sequence(&self) -> Sequence {
         self.sequence
@@ -353,6 +375,7 @@ impl Evaluator {
             self.position.0 - self.sealed_position.0,
             "replicas would assign other change log positions than the evaluator"
         );
+        debug_assert!(self.is_within_bound(&mutations), "a command exceeds its bound in bytes");
         self.open_bytes = 0;
         let first_write = self.open_first_write.take();
         let last = self.last;
@@ -368,6 +391,13 @@ impl Evaluator {
         self.sequence = Sequence(sequence.0.saturating_add(1));
         let batch = Batch { incarnation: self.incarnation, sequence, commit_ms, mutations };
         Some(SealedBatch { sequence, command: Command::Batch(batch).encode() })
+    }
+
+    /// A batch that is not full can take one more request, whose last item can end beyond its steps.
+    fn is_within_bound(&self, mutations: &[Mutation]) -> bool {
+        let total: usize = mutations.iter().map(Mutation::image_bytes).sum();
+        let largest = mutations.iter().map(Mutation::image_bytes).max().unwrap_or(0);
+        self.is_index || total - largest <= (1 + ATOMIC_STEPS_MAX) * self.step_bytes
     }
 
     /// Records that a batch was applied and accepted, which implies the same for all earlier batches.
@@ -472,17 +502,16 @@ impl Evaluator {
         };
         self.greatest_key.raise(&item.key);
         self.overlay.put(item.key.clone(), self.sequence, state);
-        let images =
-            item.image.as_ref().map_or(0, Image::len) + item.old.as_ref().map_or(0, Image::len);
-        self.push(Mutation::Item(item), images)
+        self.push(Mutation::Item(item), 0)
     }
 
-    fn push(&mut self, mutation: Mutation, bytes: usize) -> Sequence {
+    /// `other_bytes` estimates the size of the mutation without its images.
+    fn push(&mut self, mutation: Mutation, other_bytes: usize) -> Sequence {
         if let Some(key) = mutation.item_key() {
             debug_assert!(self.spec.range.contains(key), "changed an item of another partition");
             debug_assert!(self.marks.seal.is_none(), "changed an item after the seal");
         }
-        self.open_bytes = self.open_bytes.saturating_add(bytes).saturating_add(64);
+        self.open_bytes += mutation.image_bytes() + other_bytes + 64;
         self.open.push(mutation);
         self.sequence
     }

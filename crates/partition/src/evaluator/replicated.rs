@@ -19,7 +19,7 @@ use crate::generations::Link;
 use crate::header::Consumer;
 use crate::layout;
 use crate::record::{
-    ConflictRecord, Image, ItemState, MissedWrite, ParkedChange, StrandedOutcome, StrandedRecord,
+    ConflictRecord, ItemState, MissedWrite, ParkedChange, StrandedOutcome, StrandedRecord,
     decode_image,
 };
 use meridian_base::codec::DecodeError;
@@ -116,7 +116,7 @@ impl Evaluator {
         self.marks.resend_limits.values().any(covers)
     }
 
-    /// Evaluates the parked changes that are due. Returns `None` if there are none.
+    /// Evaluates one step of the parked changes that are due. Returns `None` if there are none.
     pub fn unpark(&mut self, now_ms: u64) -> Result<Option<Sequence>, PartitionError> {
         let due = now_ms.saturating_add(CLOCK_AHEAD_MS_MAX);
         let ready: Vec<_> = self
@@ -128,6 +128,9 @@ impl Evaluator {
             .collect();
         let mut sequence = None;
         for (version, key) in ready {
+            if self.is_full() {
+                break;
+            }
             let parked_key = layout::parked_key(self.spec.partition, version, &key);
             // The batch that parks the change is not applied yet. A later call evaluates the change.
             let Some(bytes) = self.engine.get(&parked_key)? else { continue };
@@ -174,8 +177,7 @@ impl Evaluator {
         // A redelivered change is parked again, because its first mutation may not be applied yet. That overwrites the
         // same key with the same bytes.
         self.parked.insert((change.version, change.key.clone()));
-        let bytes = change.image.as_ref().map_or(0, Image::len);
-        let sequence = self.push(Mutation::Park(ParkedChange { change, is_stranded }), bytes);
+        let sequence = self.push(Mutation::Park(ParkedChange { change, is_stranded }), 0);
         Evaluated::Write { outcome: result(Outcome::Parked), sequence }
     }
 
@@ -228,9 +230,8 @@ impl Evaluator {
             && state.base != base
         {
             state.base = base;
-            let bytes = state.image.as_ref().map_or(0, Image::len);
             self.overlay.put(change.key.clone(), self.sequence, state.clone());
-            sequence = Some(self.push(Mutation::Rebase { key: change.key, state }, bytes));
+            sequence = Some(self.push(Mutation::Rebase { key: change.key, state }, 0));
         }
         let outcome = Replicated {
             outcome: outcome_of(merge_result),

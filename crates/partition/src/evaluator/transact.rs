@@ -12,7 +12,7 @@ mod resolution;
 
 use super::reservations::Reservations;
 use super::write::Evaluation;
-use super::{Evaluated, Evaluator};
+use super::{ATOMIC_STEPS_MAX, Evaluated, Evaluator};
 use crate::PartitionError;
 use crate::command::Mutation;
 use crate::layout;
@@ -130,15 +130,18 @@ impl Evaluator {
         }
     }
 
-    /// Evaluates one step of a transaction.
+    /// Evaluates a request of a transaction.
+    ///
+    /// Large items can end a prepare or a resolution early. [`TransactResponse::Prepared`] then covers only the first
+    /// actions, or [`Evaluator::has_intents_of`] still holds, and the caller continues in the next batch.
     pub fn transact(
         &mut self,
-        step: Transact,
+        step: &Transact,
         now_ms: u64,
     ) -> Result<Evaluated<TransactResponse>, PartitionError> {
         if let Transact::SingleRecorded(.., writes)
         | Transact::PrepareRecorded(.., writes)
-        | Transact::PrepareShared(.., writes) = &step
+        | Transact::PrepareShared(.., writes) = step
             && let Some(refusal) =
                 writes.first().and_then(|write| self.refusal_for_key(write.key.encode().as_bytes()))
         {
@@ -147,49 +150,29 @@ impl Evaluator {
         }
         match step {
             Transact::Recall(token, keys) => {
-                let response = match self.response_for_committed_token(&token)? {
+                let response = match self.response_for_committed_token(token)? {
                     Some(earlier) => earlier,
-                    None => {
-                        TransactResponse::Records(self.token_records_of(&token, &keys, now_ms)?)
-                    }
+                    None => TransactResponse::Records(self.token_records_of(token, keys, now_ms)?),
                 };
                 Ok(self.read_only_response(response))
             }
             Transact::Single(transaction, token, writes) => {
-                match token
-                    .as_ref()
-                    .map(|token| self.response_for_committed_token(token))
-                    .transpose()?
-                    .flatten()
+                if let Some(token) = token
+                    && let Some(earlier) = self.response_for_committed_token(token)?
                 {
-                    Some(earlier) => Ok(self.read_only_response(earlier)),
-                    None => self.execute_single_partition(
-                        transaction,
-                        token,
-                        TokenRecords::Omit,
-                        &writes,
-                        now_ms,
-                    ),
+                    return Ok(self.read_only_response(earlier));
                 }
+                let records = TokenRecords::Omit;
+                self.execute_single_partition(*transaction, token.clone(), records, writes, now_ms)
             }
             Transact::SingleRecorded(transaction, token, writes) => {
-                match self.earlier_attempt(&token, &writes, now_ms)? {
-                    Some(earlier) => Ok(self.read_only_response(earlier)),
-                    None => {
-                        let records = if self.marks.is_global() {
-                            TokenRecords::Store
-                        } else {
-                            TokenRecords::Omit
-                        };
-                        self.execute_single_partition(
-                            transaction,
-                            Some(token),
-                            records,
-                            &writes,
-                            now_ms,
-                        )
-                    }
+                if let Some(earlier) = self.earlier_attempt(token, writes, now_ms)? {
+                    return Ok(self.read_only_response(earlier));
                 }
+                let records =
+                    if self.marks.is_global() { TokenRecords::Store } else { TokenRecords::Omit };
+                let token = Some(token.clone());
+                self.execute_single_partition(*transaction, token, records, writes, now_ms)
             }
             Transact::Prepare(..) | Transact::PrepareRecorded(..)
                 if self.marks.placement.is_shared =>
@@ -197,34 +180,42 @@ impl Evaluator {
                 Ok(self.read_only_response(TransactResponse::Aborted))
             }
             Transact::PrepareShared(transaction, placement, token, writes) => {
-                self.prepare_shared(transaction, placement, token.as_ref(), &writes, now_ms)
+                self.prepare_shared(*transaction, *placement, token.as_ref(), writes, now_ms)
             }
             Transact::Prepare(transaction, writes) => {
-                self.prepare(transaction, None, &writes, now_ms)
+                self.prepare(*transaction, None, writes, now_ms)
             }
             Transact::PrepareRecorded(transaction, token, writes) => {
-                match self.earlier_attempt(&token, &writes, now_ms)? {
+                match self.earlier_attempt(token, writes, now_ms)? {
                     Some(earlier) => Ok(self.read_only_response(earlier)),
-                    None => self.prepare(transaction, Some(&token), &writes, now_ms),
+                    None => self.prepare(*transaction, Some(token), writes, now_ms),
                 }
             }
             Transact::Commit(transaction, token, participants, prepared_ms) => {
-                self.commit(transaction, token, participants, now_ms.max(prepared_ms))
+                let at_ms = now_ms.max(*prepared_ms);
+                self.commit(*transaction, token.clone(), participants.clone(), at_ms)
             }
-            Transact::Abort(transaction) => self.abort(transaction, now_ms),
-            Transact::Resolve(id, committed_ms) => self.resolve(id, committed_ms, now_ms),
+            Transact::Abort(transaction) => self.abort(*transaction, now_ms),
+            Transact::Resolve(id, committed_ms) => self.resolve(*id, *committed_ms, now_ms),
             Transact::Close => Ok(self.close_transactions()),
-            Transact::Place(placement) => Ok(self.place(placement, now_ms)),
-            Transact::ListDecisions(after) => self.list_decisions(after),
-            Transact::StoreDecisions(records) => self.store_decisions(records, now_ms),
-            Transact::Finish(id) => self.finish(id),
-            Transact::Forget(ids) => self.forget(&ids, now_ms),
+            Transact::Place(placement) => Ok(self.place(*placement, now_ms)),
+            Transact::ListDecisions(after) => self.list_decisions(*after),
+            Transact::StoreDecisions(records) => self.store_decisions(records.clone(), now_ms),
+            Transact::Finish(id) => self.finish(*id),
+            Transact::Forget(ids) => self.forget(ids, now_ms),
             Transact::ListTokenRecords(after) => self.list_token_records(after.as_ref()),
-            Transact::Claim(id, token) => self.claim(id, &token, now_ms),
-            Transact::Release(id) => self.release_claim(id),
-            Transact::StoreTokenRecords(records) => self.store_token_records(records, now_ms),
-            Transact::DropTokenRecords(entries) => self.drop_token_records(entries, now_ms),
+            Transact::Claim(id, token) => self.claim(*id, token, now_ms),
+            Transact::Release(id) => self.release_claim(*id),
+            Transact::StoreTokenRecords(records) => {
+                self.store_token_records(records.clone(), now_ms)
+            }
+            Transact::DropTokenRecords(entries) => self.drop_token_records(entries.clone(), now_ms),
         }
+    }
+
+    /// Whether a transaction holds any item of this partition.
+    pub fn has_intents_of(&self, id: TransactId) -> bool {
+        self.transactions.intents.values().any(|intent| intent.transaction.id == id)
     }
 
     /// Returns the transactions that need recovery: those that began before `before_ms` and still have intents here,
@@ -327,20 +318,29 @@ impl Evaluator {
         sequence
     }
 
-    /// Evaluates all actions. If any fails, the inner error lists the cause for each action.
-    fn evaluate_all(
+    /// Evaluates actions until their items reach `bytes_max`. If one fails, all are evaluated, and the inner error lists
+    /// the cause for each.
+    fn evaluate_actions(
         &self,
         writes: &[Write],
+        bytes_max: usize,
     ) -> Result<Result<Vec<KeyedEvaluation>, TransactResponse>, PartitionError> {
         let mut evaluated = Vec::with_capacity(writes.len());
         let mut reasons = Vec::new();
+        let mut bytes = 0;
+        let mut is_cancelled = false;
         for write in writes {
+            if bytes >= bytes_max && !is_cancelled {
+                break;
+            }
             let key = write.key.encode().into_bytes();
             let reason = if self.transactions.has_intent(&key) {
                 Some(CancellationCause::Conflict)
             } else {
                 match self.evaluate(write, &key)? {
+                    Ok(_) if is_cancelled => None,
                     Ok(evaluation) => {
+                        bytes += evaluation.image_bytes();
                         evaluated.push((key, evaluation));
                         None
                     }
@@ -355,9 +355,10 @@ impl Evaluator {
                     }
                 }
             };
+            is_cancelled |= reason.is_some();
             reasons.push(reason);
         }
-        if reasons.iter().any(Option::is_some) {
+        if is_cancelled {
             return Ok(Err(TransactResponse::Cancelled(reasons)));
         }
         Ok(Ok(evaluated))
@@ -393,10 +394,13 @@ impl Evaluator {
         if let Some(rejection) = self.refusal_for_writes(writes, now_ms) {
             return Ok(rejection);
         }
-        let evaluated = match self.evaluate_all(writes)? {
+        let evaluated = match self.evaluate_actions(writes, ATOMIC_STEPS_MAX * self.step_bytes)? {
             Ok(evaluated) => evaluated,
             Err(cancellation) => return Ok(self.read_only_response(cancellation)),
         };
+        if evaluated.len() < writes.len() {
+            return Ok(self.read_only_response(TransactResponse::Aborted));
+        }
         let mut done: Vec<Done> = Vec::with_capacity(evaluated.len());
         for ((key, evaluation), write) in evaluated.into_iter().zip(writes) {
             match (&write.action, &token) {
@@ -434,7 +438,7 @@ impl Evaluator {
         if let Some(rejection) = self.refusal_for_writes(writes, now_ms) {
             return Ok(rejection);
         }
-        let evaluated = match self.evaluate_all(writes)? {
+        let evaluated = match self.evaluate_actions(writes, self.step_bytes)? {
             Ok(evaluated) => evaluated,
             Err(cancellation) => return Ok(self.read_only_response(cancellation)),
         };
@@ -450,14 +454,10 @@ impl Evaluator {
                 Action::Check => IntendedWrite::Unchanged,
                 _ => IntendedWrite::NewState(evaluation.new_item()),
             };
-            let bytes = match &intended {
-                IntendedWrite::NewState(Some((image, _))) => image.len(),
-                IntendedWrite::NewState(None) | IntendedWrite::Unchanged => 0,
-            };
             let intent =
                 Intent { transaction, intended, prepared_ms, version, token: token.cloned() };
             self.transactions.insert_intent(key.clone(), intent.clone());
-            sequence = self.push(Mutation::Intent { key, intent: Some(intent) }, bytes);
+            sequence = self.push(Mutation::Intent { key, intent: Some(intent) }, 0);
             done.push(evaluation.done);
         }
         Ok(Evaluated::Write { outcome: TransactResponse::Prepared(done, prepared_ms), sequence })

@@ -206,6 +206,7 @@ impl Evaluator {
         if batch.is_backfill && !self.has_only_sources_among(backfill.partitions) {
             return Ok(Evaluated::Busy);
         }
+        self.is_index = true;
         let mut sequence = None;
         for entry in batch.entries {
             if !batch.is_backfill && applied.is_some_and(|applied| entry.position <= applied) {

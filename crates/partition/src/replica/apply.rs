@@ -32,6 +32,8 @@ use std::sync::Arc;
 
 /// [`PartitionReplica::apply`] writes its engine batch once it has this many operations, and starts another.
 const BATCH_OPS: usize = 4096;
+/// The same limit for the bytes of items.
+const BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of change records that one trim removes.
 pub(crate) const TRIM_MAX: u64 = 4096;
 /// The number of conflict records that a partition retains. The oldest are removed first.
@@ -53,7 +55,7 @@ impl PartitionReplica {
         let mut staged = StagedChanges::new(self);
         for entry in entries {
             outcomes.push(staged.apply_entry(&self.spec, entry)?);
-            if staged.batch.len() >= BATCH_OPS {
+            if staged.batch.len() >= BATCH_OPS || staged.image_bytes >= BATCH_BYTES {
                 staged.write(self)?;
                 staged = StagedChanges::new(self);
             }
@@ -95,6 +97,7 @@ fn debug_assert_advances(old: &Header, new: &Header) {
 /// The effects of entries before they are written.
 struct StagedChanges {
     batch: storage::Batch,
+    image_bytes: usize,
     header: Header,
     marks: Arc<Marks>,
     membership: Option<Vec<u8>>,
@@ -109,6 +112,7 @@ impl StagedChanges {
     fn new(replica: &mut PartitionReplica) -> Self {
         StagedChanges {
             batch: storage::Batch::new(),
+            image_bytes: 0,
             header: replica.header,
             marks: Arc::clone(&replica.marks),
             membership: None,
@@ -217,6 +221,7 @@ impl StagedChanges {
         self.header.sequence = batch.sequence;
         self.header.committed_ms = self.header.committed_ms.max(batch.commit_ms);
         for mutation in batch.mutations {
+            self.image_bytes += mutation.image_bytes();
             match mutation {
                 Mutation::Item(item) => self.apply_item(spec, item, batch.commit_ms),
                 Mutation::Rebase { key, state } => self.rebase(spec, &key, &state, batch.commit_ms),

@@ -193,7 +193,7 @@ fn closing_the_transactions_reports_a_seal_or_prevents_it() {
         if is_sealed {
             sealed(&mut parent, boundary.clone());
         }
-        let closed = parent.evaluator.transact(Transact::Close, parent.now_ms).unwrap();
+        let closed = parent.evaluator.transact(&Transact::Close, parent.now_ms).unwrap();
         let Evaluated::Write { outcome, .. } = closed else { panic!("{closed:?}") };
         assert_eq!(
             outcome,
@@ -217,9 +217,9 @@ fn a_seal_needs_a_preparation_and_waits_for_intents() {
     parent.evaluator.prepare_split(1 << 20);
     let home = Participant { table: spec_in(1).table, partition: PartitionId(16) };
     let head = TransactRef { id: TransactId(1), home, began_ms: 1_000 };
-    parent.evaluator.transact(Transact::Prepare(head, vec![put(1, "held")]), 1_000).unwrap();
+    parent.evaluator.transact(&Transact::Prepare(head, vec![put(1, "held")]), 1_000).unwrap();
     assert_eq!(seal(&mut parent), None);
-    parent.evaluator.transact(Transact::Resolve(head.id, Some(1_000)), 1_000).unwrap();
+    parent.evaluator.transact(&Transact::Resolve(head.id, Some(1_000)), 1_000).unwrap();
     assert!(seal(&mut parent).is_some());
     assert_eq!(parent.write(&put(1, "early")), Evaluated::Busy, "the seal may still be lost");
 }

@@ -6,7 +6,8 @@
 //! into writes or drops them. A partition that finds an old intent queries the home, which aborts
 //! any transaction that it does not know. The home's leader ensures that a committed transaction is
 //! resolved everywhere. Any node can therefore complete a transaction that its coordinator left
-//! unfinished. A transaction whose actions are all on one partition runs as a single command.
+//! unfinished. A transaction whose actions are all on one partition runs as a single command, unless its items
+//! are too large for one.
 //!
 //! # Invariants
 //!
@@ -186,11 +187,13 @@ pub enum TransactResponse {
     Done(Vec<Done>),
     /// The actions are prepared. The fields are their results and the prepare time, ms since the epoch.
     Prepared(Vec<Done>, u64),
-    /// Nothing was executed or prepared. Each action that failed has its reason.
+    /// Nothing was executed. Each action that failed has its reason. A prepare of large items may have stored intents,
+    /// which the coordinator releases.
     Cancelled(Vec<Option<CancellationCause>>),
     /// The transaction is committed, as of this time, ms since the epoch.
     Committed(u64),
-    /// The transaction is aborted. In response to a prepare, it belongs to another placement than the partition.
+    /// The transaction is aborted. In response to a prepare, it belongs to another placement than the partition. In
+    /// response to a single-partition transaction, its items are too large for one command, and it needs both phases.
     Aborted,
     /// A request with this token and these parameters has already committed.
     AlreadyCommitted {

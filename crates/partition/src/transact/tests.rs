@@ -30,7 +30,7 @@ type Condition = meridian_expression::Condition;
 
 fn step(leader: &mut Leader, step: Transact) -> TransactResponse {
     let step = Transact::decode(&step.encode()).unwrap();
-    let outcome = match leader.evaluator.transact(step, leader.now_ms).unwrap() {
+    let outcome = match leader.evaluator.transact(&step, leader.now_ms).unwrap() {
         Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => outcome,
         other => panic!("not evaluated: {other:?}"),
     };
@@ -92,6 +92,28 @@ fn all_actions_count_and_each_is_reported() {
     assert_eq!(leader.get(1), Some(crate::testing::item(1, "a")));
     assert!(leader.get(3).is_some());
     assert_eq!(leader.replica.header().items, 3);
+}
+
+#[test]
+fn large_items_are_prepared_and_resolved_in_steps() {
+    let mut leader = Leader::new(1);
+    let value = "x".repeat(390_000);
+    let writes: Vec<Write> = (0..25).map(|n| put(n, &value)).collect();
+    let single = Transact::Single(head(1), None, writes.clone());
+    assert_eq!(step(&mut leader, single), TransactResponse::Aborted);
+    assert_eq!(leader.replica.header().items, 0);
+    for first in [0, 3] {
+        let prepared = prepare(&mut leader, 1, writes[first..].to_vec());
+        assert!(matches!(prepared, TransactResponse::Prepared(done, _) if done.len() == 3));
+    }
+    resolve(&mut leader, 1, Some(1_000));
+    assert_eq!(leader.replica.header().items, 3);
+    // The next leader completes the resolution.
+    leader.begin();
+    assert!(leader.evaluator.has_intents_of(TransactId(1)));
+    resolve(&mut leader, 1, Some(1_000));
+    assert_eq!(leader.replica.header().items, 6);
+    assert!(!leader.evaluator.has_intents_of(TransactId(1)));
 }
 
 #[test]
@@ -189,7 +211,7 @@ fn a_freeze_waits_for_what_is_held() {
     let target = meridian_base::RegionId::new(2);
     assert_eq!(leader.evaluator.freeze_writes(1, target), None);
     let refused = Transact::Prepare(head(2), vec![put(2, "y")]);
-    let refused = leader.evaluator.transact(refused, leader.now_ms).unwrap();
+    let refused = leader.evaluator.transact(&refused, leader.now_ms).unwrap();
     assert_eq!(refused, Evaluated::Busy);
     resolve(&mut leader, 1, Some(5_000));
     assert!(leader.evaluator.freeze_writes(1, target).is_some());

@@ -268,6 +268,18 @@ async fn a_control_group_knows_its_last_command_again_without_a_leader() {
     until("it is there again", || commands(&applied).contains(&b"last"[..].into())).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_that_the_log_cannot_hold_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let wires = Arc::new(Wires::default());
+    let replicas = three(dir.path(), &wires).await;
+    let groups: Vec<&Group> = replicas.iter().map(|replica| &replica.0).collect();
+    let leader = groups[leader_of(&groups).await];
+    let command = Bytes::from(vec![0; 100 << 20]);
+    assert_eq!(leader.propose(command).await, Err(ProposeError::Unknown));
+    until_accepted(&groups, b"next").await;
+}
+
 /// Appends membership entries, each with its term, as node 2 does that leads in term 5.
 async fn append_voters(group: &Group, from: u64, memberships: &[(u64, &[u64])]) {
     let entry = |(index, (term, voters)): (u64, &(u64, &[u64]))| {

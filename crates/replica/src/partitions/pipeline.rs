@@ -12,6 +12,7 @@
 //!   nothing also waits for a leadership confirmation that started after it arrived.
 //! - `Unknown` is returned to the client unchanged. A request is retried only if it was rejected
 //!   before it entered a log, or was fenced.
+//! - A request that needs several commands is completed before the next one is evaluated.
 //!
 //! Tested by every simulation seed.
 
@@ -21,8 +22,8 @@ mod index_batches;
 mod orders;
 mod parked;
 mod queue;
-mod replicated;
 mod settle;
+mod steps;
 mod work;
 
 pub use work::{InternalRequest, Reply, TableSettings, UnfinishedWork, Work};
@@ -39,6 +40,7 @@ use futures_util::stream::FuturesOrdered;
 use held_notes::HeldNotes;
 use meridian_base::{CLOCK_SKEW_MS_MAX, Clock, Hlc, Incarnation, Sequence, closable_ms};
 use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_partition::evaluator::STEP_BYTES;
 use meridian_partition::{Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::network::Deferral;
 use meridian_raft::{Group, Proposal, ProposeError, Proposed};
@@ -49,15 +51,14 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use steps::{Merge, Steps, Transaction};
 use tokio::sync::{mpsc, watch};
 
 /// The maximum number of requests that wait for a pipeline.
 pub const QUEUE_MAX: usize = 4096;
 /// The maximum number of requests in one command.
 const DRAIN_REQUESTS_MAX: usize = 512;
-/// The approximate limit of the bytes of mutations in one command.
-const DRAIN_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum number of commands in flight.
+/// The maximum number of commands in flight. One that is larger than [`STEP_BYTES`] counts as several.
 const IN_FLIGHT_MAX: usize = 8;
 /// The same limit for a group that spans regions, where each command takes a long round trip.
 const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
@@ -111,6 +112,7 @@ enum Completed {
     Batch {
         incarnation: Incarnation,
         sequence: Sequence,
+        weight: usize,
         responses: Responses,
         result: Result<Proposed, ProposeError>,
     },
@@ -124,6 +126,8 @@ struct Pipeline {
     state: State,
     incarnation: Incarnation,
     in_flight: InFlight,
+    /// What the batches in flight count towards [`IN_FLIGHT_MAX`].
+    in_flight_weight: usize,
     responses: Responses,
     settled: watch::Sender<Settled>,
     /// The earliest time at which the pipeline proposes `Begin` again.
@@ -135,6 +139,8 @@ struct Pipeline {
     /// The first request of the batch being collected. The batching delay needs no timer until
     /// there is one.
     first: Option<Work>,
+    /// The request that the last command has carried only in part.
+    remainder: Option<Box<Steps>>,
     held: HeldNotes,
 }
 
@@ -146,13 +152,15 @@ enum Event {
 }
 
 impl Pipeline {
-    fn new(options: PipelineOptions, work: mpsc::Receiver<Work>) -> Self {
+    fn new(mut options: PipelineOptions, work: mpsc::Receiver<Work>) -> Self {
+        options.evaluator.set_step_bytes(rt::knobs().step_bytes.unwrap_or(STEP_BYTES));
         Pipeline {
             options,
             work: Queue::new(work),
             state: State::Following,
             incarnation: Incarnation(0),
             in_flight: FuturesOrdered::new(),
+            in_flight_weight: 0,
             responses: Responses::default(),
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
@@ -160,6 +168,7 @@ impl Pipeline {
             unparked: None,
             batching: BatchingDelay::default(),
             first: None,
+            remainder: None,
             held: HeldNotes::default(),
         }
     }
@@ -177,8 +186,15 @@ impl Pipeline {
             let accepts_work = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
-                State::Leading { .. } => self.in_flight.len() < in_flight_max,
+                State::Leading { .. } => self.in_flight_weight < in_flight_max,
             };
+            if let Some(remainder) = self.remainder.take_if(|_| accepts_work) {
+                // The replica's other tasks, such as its heartbeats, share this thread.
+                rt::yield_now().await;
+                self.evaluate_step(*remainder);
+                self.seal().await;
+                continue;
+            }
             let delay_until =
                 self.first.as_ref().and_then(|_| self.batching.delay_until(rt::now()));
             if let Some(first) = self.first.take_if(|_| accepts_work && delay_until.is_none()) {
@@ -233,6 +249,7 @@ impl Pipeline {
     async fn stop(mut self) {
         self.work.close();
         self.refuse_notes();
+        self.refuse_remainder();
         if let Some(first) = self.first.take() {
             first.refuse(Refused::NotLeader { hint: None });
         }
@@ -274,6 +291,7 @@ impl Pipeline {
     fn end_incarnation(&mut self) {
         self.state = State::Following;
         self.refuse_notes();
+        self.refuse_remainder();
         self.options.group.defer_commit_notices(Deferral::None);
         self.unparked = None;
         self.batching = BatchingDelay::default();
@@ -321,7 +339,8 @@ impl Pipeline {
                     self.on_begin_completed(term, floor, &result);
                 }
             }
-            Completed::Batch { incarnation, sequence, responses, result } => {
+            Completed::Batch { incarnation, sequence, weight, responses, result } => {
+                self.in_flight_weight -= weight;
                 let refused = refusal_of(&result);
                 match refused {
                     None if incarnation == self.incarnation => {
@@ -398,7 +417,8 @@ impl Pipeline {
             }
             taken += 1;
             full = taken >= DRAIN_REQUESTS_MAX
-                || self.options.evaluator.open_bytes() >= DRAIN_BYTES_MAX;
+                || self.options.evaluator.is_full()
+                || self.remainder.is_some();
             if !full {
                 next = self.work.try_recv();
             }
@@ -442,7 +462,9 @@ impl Pipeline {
         {
             self.evaluate_notes();
         }
+        let weight = (self.options.evaluator.open_bytes() / STEP_BYTES).max(1);
         let Some(sealed) = self.options.evaluator.seal(self.options.clock.now_ms()) else { return };
+        self.in_flight_weight += weight;
         let responses = std::mem::take(&mut self.responses);
         let incarnation = self.incarnation;
         let sequence = sealed.sequence;
@@ -453,7 +475,7 @@ impl Pipeline {
                 Ok(proposal) => Proposal::wait(proposal).await,
                 Err(error) => Err(error),
             };
-            Completed::Batch { incarnation, sequence, responses, result }
+            Completed::Batch { incarnation, sequence, weight, responses, result }
         }));
     }
 
@@ -469,12 +491,10 @@ impl Pipeline {
                 self.settle(evaluated, reply);
             }
             Work::Replicated(changes, late, link, reply) => {
-                let evaluated = self.merge_replicated(changes, late, link, now_ms);
-                self.settle(evaluated, reply);
+                self.evaluate_step(Steps::Merge(Merge::new(changes, late, link), reply));
             }
-            Work::Transact(step, reply) => {
-                let evaluated = self.options.evaluator.transact(*step, now_ms);
-                self.settle(evaluated, reply);
+            Work::Transact(request, reply) => {
+                self.evaluate_step(Steps::Transaction(Transaction::new(request), reply));
             }
             Work::Abandoned(began_ms, reply) => {
                 let evaluator = &self.options.evaluator;

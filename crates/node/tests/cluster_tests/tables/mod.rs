@@ -3,6 +3,7 @@
 pub(crate) mod expiry;
 pub(crate) mod indexes;
 pub(crate) mod lagging_catalog;
+mod large_items;
 mod objectives;
 pub(crate) mod reads;
 pub(crate) mod streams;

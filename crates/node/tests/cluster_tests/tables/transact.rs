@@ -279,7 +279,7 @@ async fn what_a_coordinator_leaves_behind_is_finished_even_on_full_disks() {
 }
 
 /// One node with a disk, and the only partition of its table.
-async fn single_partition(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
+pub(super) async fn single_partition(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
     let cluster = Cluster::start_with(1, |options| {
         options.options.data = DataDir::Path(dir.join("node"));
         options.options.partitions = 1;

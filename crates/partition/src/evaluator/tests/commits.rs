@@ -100,7 +100,7 @@ proptest! {
                     let id = TransactId(n as u128);
                     let head = TransactRef { id, home, began_ms: true_ms };
                     let prepare = Transact::Prepare(head, vec![put(key, "held")]);
-                    let prepared = leader.evaluator.transact(prepare, leader.now_ms).unwrap();
+                    let prepared = leader.evaluator.transact(&prepare, leader.now_ms).unwrap();
                     if let Evaluated::Write { outcome: TransactResponse::Prepared(_, ms), .. } = prepared {
                         held.push_back((id, ms));
                     }
@@ -109,7 +109,7 @@ proptest! {
                     if let Some((id, prepared_ms)) = held.pop_front() {
                         let committed_ms = later_ms.map(|ms| prepared_ms + ms);
                         let resolve = Transact::Resolve(id, committed_ms);
-                        leader.evaluator.transact(resolve, leader.now_ms).unwrap();
+                        leader.evaluator.transact(&resolve, leader.now_ms).unwrap();
                     }
                 }
                 Step::Lead(other_ms) => {

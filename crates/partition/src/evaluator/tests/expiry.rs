@@ -164,3 +164,20 @@ fn large_items_expire_in_batches_of_bounded_size() {
         assert_eq!(leader.replica.header().items, remaining);
     }
 }
+
+#[test]
+fn a_sweep_finds_large_items_in_steps() {
+    let mut leader = leader();
+    leader.evaluator.set_ttl(None);
+    for n in 0..5 {
+        leader.done(&put(n, &"x".repeat(390_000)));
+        leader.done(&at(n, NOW_S + 10));
+    }
+    let view = leader.replica.engine().view().unwrap();
+    let sweep = |after: Option<&[u8]>| {
+        find_unindexed_expiries(view.as_ref(), leader.replica.spec(), "dies", after, 512).unwrap()
+    };
+    let (first, next) = sweep(None);
+    let (second, end) = sweep(next.as_deref());
+    assert_eq!((first.len(), second.len(), end), (3, 2, None));
+}

@@ -142,6 +142,22 @@ fn equal_versions_with_different_bytes_are_an_alarm_and_settle_alike() {
 }
 
 #[test]
+fn large_parked_changes_are_merged_in_steps() {
+    let mut leader = Leader::new(1);
+    let ahead = leader.now_ms + CLOCK_AHEAD_MS_MAX + 10;
+    let value = "x".repeat(390_000);
+    for n in 0..7 {
+        receive(&mut leader, &change(n, Some(&value), version(ahead, 2), &[]), false);
+    }
+    leader.now_ms += 10;
+    for items in [3, 6, 7] {
+        leader.evaluator.unpark(leader.now_ms).unwrap();
+        leader.flush();
+        assert_eq!(leader.replica.header().items, items);
+    }
+}
+
+#[test]
 fn a_change_from_the_future_is_parked_and_applied_when_due() {
     let mut leader = Leader::new(1);
     let ahead = leader.now_ms + CLOCK_AHEAD_MS_MAX + 10;

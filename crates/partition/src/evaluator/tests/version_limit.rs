@@ -21,7 +21,7 @@ fn head(id: u128) -> TransactRef {
 
 /// None if the limit refuses the step.
 fn step(leader: &mut Leader, step: Transact) -> Option<TransactResponse> {
-    let evaluated = leader.evaluator.transact(step, leader.now_ms).unwrap();
+    let evaluated = leader.evaluator.transact(&step, leader.now_ms).unwrap();
     leader.flush();
     match evaluated {
         Evaluated::Write { outcome, .. } | Evaluated::ReadOnly { outcome, .. } => Some(outcome),

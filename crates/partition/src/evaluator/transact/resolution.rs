@@ -41,6 +41,9 @@ impl Evaluator {
                 )?;
             }
             self.push(Mutation::Intent { key, intent: None }, 0);
+            if self.is_full() {
+                break;
+            }
         }
         let sequence = self.sequence;
         Ok(Evaluated::Write { outcome: TransactResponse::Acknowledged, sequence })

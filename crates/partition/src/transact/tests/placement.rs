@@ -15,7 +15,7 @@ fn is_placed(leader: &mut Leader, placement: Placement) -> bool {
 }
 
 fn is_busy(leader: &mut Leader, step: Transact) -> bool {
-    leader.evaluator.transact(step, leader.now_ms).unwrap() == Evaluated::Busy
+    leader.evaluator.transact(&step, leader.now_ms).unwrap() == Evaluated::Busy
 }
 
 #[test]

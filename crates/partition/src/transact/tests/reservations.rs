@@ -59,7 +59,7 @@ proptest! {
             let id = u128::from(n);
             let write = put(n.into(), "v");
             let now_ms = leader.now_ms;
-            let mut transact = |step| drop(leader.evaluator.transact(step, now_ms).unwrap());
+            let mut transact = |step| drop(leader.evaluator.transact(&step, now_ms).unwrap());
             match kind {
                 0 => transact(Transact::Prepare(head(id), vec![put(i64::from(n) + 1, "v"), write])),
                 1 => transact(Transact::Resolve(TransactId(id), Some(now_ms))),

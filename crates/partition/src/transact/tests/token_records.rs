@@ -135,7 +135,7 @@ fn a_record_counts_before_it_is_applied() {
     let mut second = global(2);
     step(&mut first, once(1, 1, vec![put(1, "a")]));
     let store = Transact::StoreTokenRecords(vec![token_log(&first).remove(0).1]);
-    second.evaluator.transact(store, second.now_ms).unwrap();
+    second.evaluator.transact(&store, second.now_ms).unwrap();
     assert_eq!(
         step(&mut second, once(2, 1, vec![put(1, "a")])),
         EarlierAttempt { has_all_writes: false }

@@ -2,6 +2,7 @@
 
 use super::{InternalRequest, Pipeline};
 use meridian_partition::{Evaluated, PartitionError};
+use meridian_runtime as rt;
 
 /// How long a partition that is to be frozen or sealed refuses new transactions, unless the request is repeated.
 const FREEZE_TIMEOUT_MS: u64 = 1_000;
@@ -59,7 +60,15 @@ impl Pipeline {
             InternalRequest::Thaw { epoch } => evaluator.thaw(epoch),
             InternalRequest::Trim(upto) => evaluator.trim(upto)?,
             InternalRequest::TimeToLive(setting) => evaluator.record_time_to_live(setting),
-            InternalRequest::Expire(due) => evaluator.expire(due, now_ms)?,
+            InternalRequest::Expire(due) => {
+                rt::planted!(
+                    UnboundedExpiry,
+                    for entry in &due {
+                        evaluator.expire(vec![entry.clone()], now_ms)?;
+                    }
+                );
+                evaluator.expire(due, now_ms)?
+            }
             InternalRequest::Schedule(items) => evaluator.index_expiries(items)?,
             InternalRequest::DropTombstones { stones, stores_limits } => {
                 evaluator.drop_tombstones(&stones, stores_limits)?

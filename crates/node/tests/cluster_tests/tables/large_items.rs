@@ -1,0 +1,125 @@
+//! Small requests that change large items, and therefore need several commands.
+
+use crate::cluster_tests::harness::testing::{Cluster, answered, strong_get};
+use crate::cluster_tests::tables::transact::single_partition;
+use meridian_api::backend::Backend;
+use meridian_api::transactions::transact::{CancelReason, TransactWrite, TransactWriteOutcome};
+use meridian_base::{
+    Cause, Change, Hlc, Incarnation, Origin, PartitionId, Position, RegionId, Version,
+    VersionVector,
+};
+use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
+use meridian_model::{AttributeValue, Key};
+use meridian_partition::{
+    Action, Consumer, ReadLimits, ReplicatedOutcome, Returns, Write, read_changes,
+};
+use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_replica::partitions::pipeline::InternalRequest;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+/// With their old images, they exceed what a transaction can write in one command.
+const ITEMS: usize = 14;
+
+fn key(number: usize) -> Key {
+    Key { partition: AttributeValue::S(format!("item-{number}")), sort: None }
+}
+
+async fn large_items(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
+    let (cluster, hosted) = single_partition(dir).await;
+    for number in 0..ITEMS {
+        cluster.put(1, &format!("item-{number}"), &"x".repeat(390_000)).await;
+    }
+    (cluster, hosted)
+}
+
+async fn log_old_images(hosted: &HostedPartition) -> Position {
+    let start = InternalRequest::StartConsumer(Consumer::Stream);
+    answered(async || hosted.execute_internal(start.clone()).await).await;
+    hosted.replica.header().position
+}
+
+/// Sets an attribute in every item. The last item has the condition.
+async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome {
+    let node = cluster.node(1);
+    let values = BTreeMap::from([(":x".to_owned(), AttributeValue::Bool(true))]);
+    let mut placeholders = Placeholders::new(None, Some(values)).unwrap();
+    let update = Update::parse("SET touched = :x", &mut placeholders).unwrap();
+    let condition = Condition::parse(ExpressionKind::Condition, condition, &mut placeholders);
+    let action = |number| TransactWrite {
+        table: node.table("t").unwrap(),
+        write: Write {
+            key: key(number),
+            action: Action::Update(update.clone()),
+            condition: None,
+            returns: Returns::default(),
+        },
+    };
+    let mut writes: Vec<TransactWrite> = (0..ITEMS).map(action).collect();
+    writes[ITEMS - 1].write.condition = Some(condition.unwrap());
+    // On a busy machine, an attempt can time out, and its intents then cancel the next one.
+    answered(async || match node.transact_write(writes.clone(), None, None).await {
+        Ok(TransactWriteOutcome::Cancelled(reasons))
+            if reasons.contains(&Some(CancelReason::Conflict)) =>
+        {
+            Err("a conflict".to_owned())
+        }
+        outcome => outcome.map_err(|error| format!("{error:?}")),
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, hosted) = large_items(dir.path()).await;
+    let before = hosted.replica.header().position;
+
+    let mut reasons = vec![None; ITEMS];
+    reasons[ITEMS - 1] = Some(CancelReason::ConditionFailed(None));
+    let outcome = update_all(&cluster, "attribute_not_exists(v)").await;
+    assert_eq!(outcome, TransactWriteOutcome::Cancelled(reasons));
+    assert_eq!(hosted.replica.header().position, before, "a cancelled transaction has written");
+
+    let before = log_old_images(&hosted).await;
+    let outcome = update_all(&cluster, "attribute_exists(v)").await;
+    assert!(matches!(outcome, TransactWriteOutcome::Done(done) if done.len() == ITEMS));
+    let limits = ReadLimits { records: 100, bytes: usize::MAX };
+    let log = read_changes(hosted.engine.as_ref(), hosted.spec.partition, before, limits);
+    let records = log.unwrap().records;
+    assert_eq!(records.len(), ITEMS);
+    assert!(records[0].transacted_ms.is_some(), "the transaction took one command");
+    assert!(records.iter().all(|record| record.transacted_ms == records[0].transacted_ms));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicated_deletes_of_large_items_take_several_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, hosted) = large_items(dir.path()).await;
+    log_old_images(&hosted).await;
+    let before = *hosted.replica.header();
+    let region = RegionId::new(9);
+    let delete = |number| Change {
+        key: key(number).encode().into_bytes(),
+        image: None,
+        version: Version { hlc: Hlc(before.last.0 + 1), region },
+        base: VersionVector::default(),
+        origin: Origin {
+            region,
+            partition: PartitionId(1),
+            incarnation: Incarnation(1),
+            position: Position(1),
+        },
+        cause: Cause::Write,
+        commit_ms: before.committed_ms,
+    };
+    let outcomes = hosted.replicate((0..ITEMS).map(delete).collect(), false, None).await.unwrap();
+    let applied = outcomes.iter().filter(|one| one.outcome == ReplicatedOutcome::Applied);
+    assert_eq!(applied.count(), ITEMS);
+    assert_eq!(strong_get(cluster.node(1), "t", &format!("item-{}", ITEMS - 1)).await, None);
+    let commands = hosted.replica.header().sequence.0 - before.sequence.0;
+    assert!(commands >= 5, "{commands} commands carried 5.5 MB of old images");
+    cluster.stop().await;
+}
