@@ -19,7 +19,9 @@ fn cgroup_limit(groups: &str, mountinfo: &str) -> Option<u64> {
 fn limit_of(group: &Group) -> Option<u64> {
     let file = |name: &str| read(group.folder.join(name));
     if !group.is_v1 {
-        return file("memory.max").trim().parse().ok();
+        // Above `memory.high`, the kernel slows the process down until it is useless.
+        let limit = |name: &str| file(name).trim().parse::<u64>().ok();
+        return ["memory.max", "memory.high"].into_iter().filter_map(limit).min();
     }
     // This limit includes the ancestors that a container does not see.
     let inherited = file("memory.stat")
@@ -61,6 +63,8 @@ mod tests {
             Some(200)
         );
         assert_eq!(limit("0::/\n", &[("memory.max", "200")]), Some(200));
+        assert_eq!(limit("0::/\n", &[("memory.max", "max"), ("memory.high", "150")]), Some(150));
+        assert_eq!(limit("0::/\n", &[("memory.max", "100"), ("memory.high", "150")]), Some(100));
     }
 
     #[test]
