@@ -1,6 +1,8 @@
 //! Tracks the activity of a client connection, to distinguish a stalled connection from a busy one.
 //!
 //! This needs one timer per connection instead of one per request.
+//!
+//! Tested below, and by `listener/tests.rs`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,6 +13,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
+/// A response may make no progress for this multiple of the timeout for a request's head. The kernel reports progress
+/// only after a third of the socket's buffer has been sent.
+const STALL_FACTOR: u32 = 2;
+
 /// Counters that the stream and the service update, and that [`Watch`] reads.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
@@ -18,6 +24,8 @@ pub(super) struct Activity {
     bytes_at_finish: AtomicU64,
     bytes_written: AtomicU64,
     has_request: AtomicBool,
+    /// Whether the socket did not accept the latest write or flush.
+    is_write_blocked: AtomicBool,
 }
 
 impl Activity {
@@ -53,6 +61,7 @@ pub(super) enum ConnectionStatus {
 enum State {
     InProgress,
     PartialHead,
+    Blocked { written: u64 },
     Between { written: u64, read: u64 },
 }
 
@@ -90,14 +99,19 @@ impl Watch {
             State::PartialHead if lasted >= self.head => {
                 ConnectionStatus::Stuck("the request head is incomplete")
             }
-            State::Between { .. } if lasted >= self.idle && self.is_closing => {
+            State::Blocked { .. } if lasted >= self.head * STALL_FACTOR => {
                 ConnectionStatus::Stuck("the client does not read the response")
+            }
+            State::Between { .. } if lasted >= self.idle && self.is_closing => {
+                ConnectionStatus::Stuck("the idle connection does not close")
             }
             State::Between { .. } if lasted >= self.idle => {
                 self.is_closing = true;
                 ConnectionStatus::Idle
             }
-            State::PartialHead | State::Between { .. } => ConnectionStatus::Active,
+            State::PartialHead | State::Blocked { .. } | State::Between { .. } => {
+                ConnectionStatus::Active
+            }
         }
     }
 
@@ -105,6 +119,8 @@ impl Watch {
         let read = self.activity.bytes_read.load(Relaxed);
         if self.activity.has_request.load(Relaxed) {
             State::InProgress
+        } else if self.activity.is_write_blocked.load(Relaxed) {
+            State::Blocked { written: self.activity.bytes_written.load(Relaxed) }
         } else if read > self.activity.bytes_at_finish.load(Relaxed) {
             State::PartialHead
         } else {
@@ -124,8 +140,9 @@ impl<T> WatchedIo<T> {
         WatchedIo { inner, activity }
     }
 
-    fn record_write(&self, result: &io::Result<usize>) {
-        if let Ok(bytes) = result {
+    fn record_write(&self, result: &Poll<io::Result<usize>>) {
+        self.activity.is_write_blocked.store(result.is_pending(), Relaxed);
+        if let Poll::Ready(Ok(bytes)) = result {
             self.activity.bytes_written.fetch_add(*bytes as u64, Relaxed);
         }
     }
@@ -151,9 +168,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedIo<T> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let result = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
+        let result = Pin::new(&mut self.inner).poll_write(cx, buf);
         self.record_write(&result);
-        Poll::Ready(result)
+        result
     }
 
     fn poll_write_vectored(
@@ -161,9 +178,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedIo<T> {
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let result = ready!(Pin::new(&mut self.inner).poll_write_vectored(cx, bufs));
+        let result = Pin::new(&mut self.inner).poll_write_vectored(cx, bufs);
         self.record_write(&result);
-        Poll::Ready(result)
+        result
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -171,10 +188,37 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WatchedIo<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
+        let result = Pin::new(&mut self.inner).poll_flush(cx);
+        self.activity.is_write_blocked.store(result.is_pending(), Relaxed);
+        result
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_reader_keeps_its_connection_until_it_stops() {
+        let head = Duration::from_secs(10);
+        let activity = Arc::new(Activity::default());
+        let mut watch = Watch::new(Arc::clone(&activity), head, Duration::from_secs(180));
+        let (mut client, server) = tokio::io::duplex(8);
+        let mut server = WatchedIo::new(server, activity);
+        for _ in 0..30 {
+            assert!(server.write_all(&[0; 100]).now_or_never().is_none());
+            assert_eq!(watch.check(), ConnectionStatus::Active);
+            tokio::time::advance(head).await;
+            assert_eq!(watch.check(), ConnectionStatus::Active);
+            client.read_u8().await.unwrap();
+        }
+        tokio::time::advance(head).await;
+        assert!(matches!(watch.check(), ConnectionStatus::Stuck(_)));
     }
 }
