@@ -16,10 +16,10 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesOrdered;
 use meridian_base::limits::BATCH_WRITE_ITEMS_MAX;
 use meridian_control::region::TableRecord;
-use meridian_model::{Item, Key, KeyError};
+use meridian_model::{Item, Key, KeyError, LazyItem, encode_item};
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_wire::json::{Array, Object};
-use meridian_wire::{ApiError, Fields, Wording, write_item};
+use meridian_wire::{ApiError, Fields, Wording, write_item, write_lazy_item};
 
 use crate::backend::{Backend, BackendError};
 use crate::errors::{RequestError, backend_error, key_error, validation_error};
@@ -48,7 +48,11 @@ pub async fn run(
         }
         writes.push(bound);
     }
-    let outcomes = join_all(writes.iter().map(|table| table.run(backend, fencing_tokens))).await;
+    let mut running = Vec::with_capacity(writes.len());
+    for table in &mut writes {
+        running.push(table.run(backend, fencing_tokens));
+    }
+    let outcomes = join_all(running).await;
     encode_response(return_capacity, collections, &writes, outcomes)
 }
 
@@ -121,7 +125,11 @@ struct TableWrites {
     /// The table name or ARN, as given in the request.
     name: String,
     table: Arc<TableRecord>,
-    writes: Vec<(Key, Action)>,
+    /// Each key with the encoded item of its put, which `UnprocessedItems` may need. A decoded copy of a document would
+    /// need many times the memory.
+    writes: Vec<(Key, Option<LazyItem>)>,
+    /// The action for each key, until it is sent.
+    actions: Vec<Action>,
 }
 
 impl TableWrites {
@@ -131,7 +139,8 @@ impl TableWrites {
         requests: Vec<Request>,
     ) -> Result<Self, ApiError> {
         let schema = &table.definition.key;
-        let mut writes: Vec<(Key, Action)> = Vec::with_capacity(requests.len());
+        let mut writes: Vec<(Key, Option<LazyItem>)> = Vec::with_capacity(requests.len());
+        let mut actions = Vec::with_capacity(requests.len());
         for request in requests {
             let (key, action) = match request {
                 Request::Put(item) => (schema.key_of_item(&item), Action::Put(item)),
@@ -144,9 +153,10 @@ impl TableWrites {
             if writes.iter().any(|(existing, _)| *existing == key) {
                 return Err(duplicate_keys_error());
             }
-            writes.push((key, action));
+            writes.push((key, action.item().map(encoded)));
+            actions.push(action);
         }
-        Ok(TableWrites { name, table, writes })
+        Ok(TableWrites { name, table, writes, actions })
     }
 
     fn shares_item(&self, other: &TableWrites) -> bool {
@@ -154,16 +164,23 @@ impl TableWrites {
         self.table.id == other.table.id && self.writes.iter().any(|(key, _)| has(key))
     }
 
-    async fn run(&self, backend: &dyn Backend, fencing_tokens: Option<&Tokens>) -> Outcomes {
-        let writes = self.writes.iter().map(|(key, action)| {
+    async fn run(&mut self, backend: &dyn Backend, fencing_tokens: Option<&Tokens>) -> Outcomes {
+        let actions = std::mem::take(&mut self.actions);
+        let mut writes = FuturesOrdered::new();
+        for ((key, _), action) in self.writes.iter().zip(actions) {
             let key = key.clone();
-            let action = action.clone();
             let write = Write { key, action, condition: None, returns: Returns::default() };
-            backend.write(&self.table, write, fencing_tokens)
-        });
+            writes.push_back(backend.write(&self.table, write, fencing_tokens));
+        }
         // `join_all` would poll every write whenever one partition responds.
-        writes.collect::<FuturesOrdered<_>>().collect().await
+        writes.collect().await
     }
+}
+
+fn encoded(item: &Item) -> LazyItem {
+    let mut image = Vec::with_capacity(256);
+    encode_item(item, &mut image);
+    LazyItem::Encoded(image)
 }
 
 fn duplicate_keys_error() -> ApiError {
@@ -242,7 +259,7 @@ impl ResponseBuilder {
         }
         let name = table.name.clone();
         if !remaining.is_empty() {
-            self.unprocessed.push((name.clone(), table.encode_unprocessed(&remaining)));
+            self.unprocessed.push((name.clone(), table.encode_unprocessed(&remaining)?));
         }
         self.units.push((name, units));
         Ok(())
@@ -278,22 +295,25 @@ impl ResponseBuilder {
 
 impl TableWrites {
     /// Encodes the `UnprocessedItems` entry of this table.
-    fn encode_unprocessed(&self, writes: &[&(Key, Action)]) -> Vec<u8> {
+    fn encode_unprocessed(&self, writes: &[&(Key, Option<LazyItem>)]) -> Result<Vec<u8>, ApiError> {
         let mut out = Vec::new();
         let mut list = Array::open(&mut out);
-        for (key, action) in writes {
+        for (key, item) in writes {
             let mut request = Object::open(list.element());
-            let (member, part, item) = match action.item() {
-                Some(item) => ("PutRequest", "Item", item.clone()),
-                None => ("DeleteRequest", "Key", key.to_item(&self.table.definition.key)),
-            };
-            let mut inner = Object::open(request.key(member));
-            write_item(inner.key(part), &item);
-            inner.close();
+            if let Some(item) = item {
+                let mut put = Object::open(request.key("PutRequest"));
+                write_lazy_item(put.key("Item"), item)
+                    .map_err(|_| ApiError::InternalServerError)?;
+                put.close();
+            } else {
+                let mut delete = Object::open(request.key("DeleteRequest"));
+                write_item(delete.key("Key"), &key.to_item(&self.table.definition.key));
+                delete.close();
+            }
             request.close();
         }
         list.close();
-        out
+        Ok(out)
     }
 }
 
