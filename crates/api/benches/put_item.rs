@@ -12,6 +12,7 @@ use meridian_access::{Identity, Policy, User};
 use meridian_api::backups::point_in_time::{
     AmbiguousPeriod, EarlierBackup, NamedTable, Restorable,
 };
+use meridian_api::memory::RequestMemory;
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::transactions::transact::{
     TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
@@ -43,6 +44,10 @@ const NOT_HERE: BackendError = BackendError::Internal;
 
 #[async_trait]
 impl Backend for Nowhere {
+    fn request_memory(&self) -> &RequestMemory {
+        unreachable!("a put reads no item")
+    }
+
     fn feature_level(&self) -> FeatureLevel {
         FeatureLevel::LATEST
     }

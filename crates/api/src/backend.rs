@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::backups::point_in_time::{AmbiguousPeriod, EarlierBackup, NamedTable, Restorable};
 use crate::leader_hint::LeaderHint;
+use crate::memory::RequestMemory;
 use crate::streams::{StreamPage, StreamRead};
 use crate::timing::{FinishedRequest, RequestTiming};
 use crate::trace::Span;
@@ -210,12 +211,12 @@ pub enum ChangeError {
     Backend(#[from] BackendError),
 }
 
-/// Work that would block a serving thread. The encoding variants contain the bytes held in memory while the work waits.
+/// Work that would block a serving thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LongWork {
     Parse,
-    EncodeItems(usize),
-    EncodePage(usize),
+    EncodeItems,
+    EncodePage,
 }
 
 /// Tables and items of one region.
@@ -505,8 +506,11 @@ pub trait Backend: Send + Sync {
         Ok(())
     }
 
+    /// The budget in which requests reserve memory for the items that they read.
+    fn request_memory(&self) -> &RequestMemory;
+
     /// Runs `work` off the serving threads, so that it delays no small request. If too much work is
-    /// waiting, encoding work is dropped without being run.
+    /// waiting, the encoding of a page is dropped without being run.
     async fn run_long_work<'w>(&self, _kind: LongWork, work: Box<dyn FnOnce() + Send + 'w>) {
         work();
     }

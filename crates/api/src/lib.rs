@@ -19,6 +19,7 @@ pub mod import_export;
 mod indexes;
 pub mod items;
 pub mod leader_hint;
+pub mod memory;
 mod ops;
 mod partiql;
 pub mod policies;

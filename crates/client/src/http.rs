@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Body;
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -69,23 +70,37 @@ pub enum NoResponse {
     /// `Interrupted` if the caller withdrew the request.
     #[error("not sent: {0}")]
     NotSent(io::Error),
-    /// The request may have been received. The kind is `TimedOut` if no response arrived in time.
+    /// The request may have been received. The kind is `TimedOut` if no response arrived in time, and
+    /// `OutOfMemory` if [`ReserveBody`] refused the response.
     #[error("no answer: {0}")]
     Unknown(io::Error),
 }
 
+/// Reserves memory for a response body of the given length until the result is dropped. Returns `None` if there is none.
+pub type ReserveBody = Arc<dyn Fn(usize) -> Option<Box<dyn Send>> + Send + Sync>;
+
 /// When the latest part of a response arrived. Clones share that time.
-#[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<Option<Instant>>>);
+#[derive(Clone)]
+pub struct Progress(Arc<ProgressState>);
+
+struct ProgressState {
+    latest: Mutex<Option<Instant>>,
+    reserve: ReserveBody,
+}
 
 impl Progress {
+    /// A response for which `reserve` has no memory is not read, and its connection is closed.
+    pub fn new(reserve: ReserveBody) -> Self {
+        Progress(Arc::new(ProgressState { latest: Mutex::new(None), reserve }))
+    }
+
     /// `None` until the response has begun.
     pub fn latest(&self) -> Option<Instant> {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn record(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.0.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 }
 
@@ -405,6 +420,11 @@ async fn exchange(
         }
     };
     let (head, body) = response.into_parts();
+    let length = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let reservation = progress.as_ref().map(|progress| (progress.0.reserve)(length));
+    if matches!(reservation, Some(None)) {
+        return Ok(Err(NoResponse::Unknown(ErrorKind::OutOfMemory.into())));
+    }
     let body = body.map_frame(move |frame| {
         if let Some(progress) = &progress {
             progress.record();

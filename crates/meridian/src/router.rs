@@ -5,6 +5,7 @@ use crate::serve::{ConfigArgs, overrides};
 use meridian_config::logging;
 use meridian_config::{ROUTER_FIELDS, RouterConfig, reload_on_sighup};
 use meridian_router::Router;
+use meridian_server::load_shedding::{ROUTER_BYTES_MIN, require_memory};
 use meridian_server::process;
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub async fn run(args: &ConfigArgs) -> anyhow::Result<()> {
     if args.check_config || args.print_config {
         return Ok(());
     }
+    require_memory("a router", ROUTER_BYTES_MIN)?;
     logging::start(config.log_format, &config.log_level);
     config.warn_about_insecure_settings();
     let running = config.clone();

@@ -12,6 +12,7 @@ use meridian_api::backups::point_in_time::{
     AmbiguousPeriod, EarlierBackup, NamedTable, Restorable,
 };
 use meridian_api::leader_hint::LeaderHint;
+use meridian_api::memory::RequestMemory;
 use meridian_api::streams::{StreamPage, StreamRead};
 use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
@@ -588,17 +589,19 @@ impl Backend for Node {
         caught_up.ok_or(BackendError::Unavailable { maybe_applied: false })
     }
 
+    fn request_memory(&self) -> &RequestMemory {
+        &self.context.options.request_memory
+    }
+
     async fn run_long_work<'w>(&self, kind: LongWork, work: Box<dyn FnOnce() + Send + 'w>) {
-        let (LongWork::EncodeItems(bytes) | LongWork::EncodePage(bytes)) = kind else {
+        if kind != LongWork::EncodePage {
             return rt::long_work::run(work).await;
-        };
-        // The caller notices that the work was not run.
-        let Some(_held) = rt::long_work::reserve_memory(bytes) else { return };
-        let LongWork::EncodePage(_) = kind else { return rt::long_work::run(work).await };
+        }
         // Encoding a page queues with all waiting reads, so pages that have been read do not accumulate in memory.
         let admission = &self.context.hosting.admission;
         match admission.admit(Class::Scan, NO_TABLE, 1).await {
             Ok(_permit) => rt::long_work::run_at(admission.scan_priority(), || work).await,
+            // The caller notices that the work was not run.
             Err(_) => rt::long_work::count_refusal(),
         }
     }

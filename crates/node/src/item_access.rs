@@ -6,6 +6,8 @@
 //!
 //! Tested by `api_tests`, and by `cluster_tests/tables/throughput_limits.rs`.
 
+mod returned_items;
+
 use crate::indexes::await_writes;
 use crate::throughput::throughput_limits::ThroughputLimits;
 use futures_util::future::join_all;
@@ -34,6 +36,7 @@ use meridian_replica::vectors::fan_out;
 use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
 use meridian_transactions::Coordinator;
+use returned_items::ReturnedItems;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -71,6 +74,7 @@ pub struct ItemAccess {
     node: Arc<NodeContext>,
     pub limits: ThroughputLimits,
     transactions: Coordinator,
+    returned_items: ReturnedItems,
     pub(crate) key_counts: KeyCounts,
 }
 
@@ -80,6 +84,7 @@ impl ItemAccess {
             node: Arc::clone(node),
             limits: ThroughputLimits::new(Arc::clone(node)),
             transactions: Coordinator { node: Arc::clone(node) },
+            returned_items: ReturnedItems::default(),
             key_counts: KeyCounts::default(),
         }
     }
@@ -159,11 +164,22 @@ impl ItemAccess {
                 .admit_write(Class::Point, &[table.id], cost)
                 .await
                 .map_err(overloaded_error)?;
+            let returns_item = write.returns != Returns::default();
+            let mut reservation = None;
+            if returns_item && let Some(bytes) = self.returned_items.predicted_bytes(table.id) {
+                let reserved = self.node.options.request_memory.reserve_result(bytes);
+                reservation = Some(reserved.map_err(|_| BackendError::Overloaded)?);
+            }
             let request = ItemRequest::Write(write);
             let response =
                 self.node.items.serve_in_write_region(table, &request, fencing_tokens).await;
             match response.map_err(item_error)? {
                 ItemResponse::Write(outcome) => {
+                    if returns_item {
+                        self.returned_items.record(table.id, &outcome);
+                    }
+                    // The caller encodes the item without waiting.
+                    drop(reservation);
                     self.limits
                         .charge(table, Access::Write, || Consumed::of_outcome(table, &outcome));
                     Ok(outcome)

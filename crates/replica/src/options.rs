@@ -2,6 +2,7 @@
 
 use crate::health::disk_space::FreeBytes;
 use crate::volume::{Directory, Volume};
+use meridian_api::memory::RequestMemory;
 use meridian_base::limits::{SPLIT_BYTES_DEFAULT, SPLIT_REQUESTS_PER_SECOND_DEFAULT};
 use meridian_base::{Clock, NodeId};
 use meridian_control::NodeAddresses;
@@ -106,6 +107,8 @@ pub struct Options {
     pub engine_cache_bytes: u64,
     /// The memory for the derived structures of vector indexes.
     pub vector_cache_bytes: u64,
+    /// The budget for requests of clients and peers, shared with the client listener.
+    pub request_memory: RequestMemory,
     /// The minimum number of partitions of a new table.
     pub partitions: u32,
     pub splits: SplitLimits,

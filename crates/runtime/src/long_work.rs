@@ -17,16 +17,12 @@
 use super::{preempt, simulating};
 use std::sync::LazyLock;
 use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::sync::{Semaphore, SemaphorePermit};
-
-/// The total size of the results that may wait to be encoded.
-const RESULT_BYTES_MAX: u32 = 256 << 20;
+use tokio::sync::Semaphore;
 
 /// One semaphore for each [`Priority`], so that urgent work never waits for a low-priority thread.
 static CORES: LazyLock<[Semaphore; 2]> = LazyLock::new(|| {
     [std::thread::available_parallelism().map_or(1, usize::from); 2].map(Semaphore::new)
 });
-static RESULT_MEMORY: Semaphore = Semaphore::const_new(RESULT_BYTES_MAX as usize);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
@@ -66,22 +62,7 @@ async fn run_on_core<T>(priority: Priority, work: impl FnOnce() -> T) -> T {
     }
 }
 
-/// A reservation of memory for a result that waits to be encoded. Dropping it frees the reservation.
-pub struct MemoryReservation {
-    _permit: Option<SemaphorePermit<'static>>,
-}
-
-/// Reserves memory for a result. Returns `None` if the reservation would exceed the limit.
-pub fn reserve_memory(bytes: usize) -> Option<MemoryReservation> {
-    if simulating() {
-        return Some(MemoryReservation { _permit: None });
-    }
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(RESULT_BYTES_MAX);
-    let permit = RESULT_MEMORY.try_acquire_many(bytes).map_err(|_| count_refusal()).ok()?;
-    Some(MemoryReservation { _permit: Some(permit) })
-}
-
-/// Counts a request that was rejected because too much work or memory was waiting.
+/// Counts a request that was rejected because too much work was waiting.
 pub fn count_refusal() {
     metrics::counter!("meridian_long_work_refused_total").increment(1);
 }
@@ -119,13 +100,5 @@ mod tests {
             [own, own.max(crate::background::NICENESS)]
         );
         assert_eq!(nice(), own);
-    }
-
-    #[test]
-    fn the_memory_of_waiting_results_is_bounded() {
-        let all = reserve_memory(usize::MAX).unwrap();
-        assert!(reserve_memory(1).is_none() && reserve_memory(0).is_some());
-        drop(all);
-        assert!(reserve_memory(1).is_some());
     }
 }

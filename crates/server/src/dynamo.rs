@@ -6,6 +6,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 use meridian_admin::backend::AdminBackend;
 use meridian_api::leader_hint::LeaderHint;
+use meridian_api::memory::RequestMemory;
 use meridian_api::timing::{FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 use meridian_api::{Backend, RequestContext, RequestError, Sender, replica_regions};
@@ -81,6 +82,10 @@ impl RequestHandler for ApiHandler {
                 OperationResponse { resend_to, hold, ..OperationResponse::of(&error) }
             }
         }
+    }
+
+    fn request_memory(&self) -> Option<RequestMemory> {
+        Some(self.backend.request_memory().clone())
     }
 
     fn record_request(&self, request: &FinishedRequest<'_>, span: Option<Span>) {

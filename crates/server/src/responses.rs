@@ -1,12 +1,12 @@
 //! Parts of HTTP responses that every listener uses.
 
 use crate::listener::HttpResponse;
-use crate::load_shedding::MemoryExhausted;
 use bytes::Bytes;
 use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, HeaderName, Method, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
+use meridian_api::memory::MemoryExhausted;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,6 +6,7 @@
 //! # Invariants
 //!
 //! - All first reads complete before any second read starts.
+//! - The items of a partition are kept only if there is memory for them.
 //!
 //! Tested by `cluster_tests/tables/transact.rs` of `meridian-node`.
 
@@ -13,14 +14,18 @@ use super::{Failure, participant_for_key};
 use crate::Coordinator;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
+use meridian_api::memory::Reservation;
+use meridian_api::memory::items::compact;
 use meridian_api::transactions::transact::{CancelReason, TransactGetOutcome};
 use meridian_base::TableId;
 use meridian_base::boxed;
+use meridian_base::limits::TRANSACTION_BYTES_MAX;
 use meridian_control::region::TableRecord;
 use meridian_model::Key;
 use meridian_partition::read::StampedItem;
 use meridian_partition::transact::Participant;
 use meridian_replica::messages::items::{ItemRequest, ItemResponse};
+use meridian_replica::refused::ItemError;
 use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
 use std::collections::BTreeMap;
@@ -35,8 +40,25 @@ const BACKOFF: Duration = Duration::from_millis(5);
 /// The keys by partition, each with its index in the request.
 type Parts = BTreeMap<Participant, Vec<(usize, Key)>>;
 
+/// The items of one round, in the order of the request.
+struct Round {
+    items: Vec<StampedItem>,
+    _reservations: Vec<Reservation>,
+}
+
+impl Round {
+    fn exceeds_transaction_size(&self) -> bool {
+        self.items.iter().map(|one| one.found.bytes).sum::<usize>() > TRANSACTION_BYTES_MAX
+    }
+
+    fn into_outcome(self) -> TransactGetOutcome {
+        TransactGetOutcome::Items(self.items.into_iter().map(|one| one.found).collect())
+    }
+}
+
 impl Coordinator {
-    /// Reads a consistent snapshot of items.
+    /// Reads a consistent snapshot of items. If they exceed the size of a transaction, they need not be consistent, and
+    /// the caller must refuse the request.
     #[boxed]
     pub async fn read_snapshot(
         &self,
@@ -67,15 +89,17 @@ impl Coordinator {
         let mut conflicts = Vec::new();
         for attempt in 1..=ATTEMPTS_MAX {
             let first = self.read_round(&parts, count, fencing_tokens).await?;
+            if first.exceeds_transaction_size() {
+                return Ok(first.into_outcome());
+            }
             // A single partition is read from one snapshot, so it needs no second round.
             let second = match parts.len() {
-                1 => first.clone(),
-                _ => self.read_round(&parts, count, fencing_tokens).await?,
+                1 => None,
+                _ => Some(self.read_round(&parts, count, fencing_tokens).await?),
             };
-            conflicts = find_conflicts(&first, &second);
+            conflicts = find_conflicts(&first.items, &second.as_ref().unwrap_or(&first).items);
             if conflicts.iter().all(Option::is_none) {
-                let items = second.into_iter().map(|one| one.found).collect();
-                return Ok(TransactGetOutcome::Items(items));
+                return Ok(second.unwrap_or(first).into_outcome());
             }
             rt::sleep(BACKOFF * attempt).await;
         }
@@ -87,7 +111,7 @@ impl Coordinator {
         parts: &Parts,
         count: usize,
         fencing_tokens: Option<&Tokens>,
-    ) -> Result<Vec<StampedItem>, Failure> {
+    ) -> Result<Round, Failure> {
         let requests = parts.iter().map(|(participant, keys)| async move {
             let wanted = keys.iter().map(|(_, key)| key.clone()).collect();
             let request = ItemRequest::Stamped(wanted);
@@ -101,24 +125,42 @@ impl Coordinator {
                     fencing_tokens,
                 )
                 .await;
-            (keys, response)
+            (keys, response.and_then(|response| self.reserve_items(response)))
         });
         let mut found: Vec<Option<StampedItem>> = vec![None; count];
         let responses = join_all(requests).await;
         let hold = responses.iter().rev().find_map(|(_, response)| response.as_ref().err()?.hold());
+        let mut reservations = Vec::with_capacity(responses.len());
         for (keys, response) in responses {
             let response = response.map_err(|error| match Failure::from(error) {
                 Failure::Final(error) => Failure::Final(error.or_hold(hold)),
                 failure => failure,
             });
-            let ItemResponse::Stamped(list) = response? else {
-                return Err(BackendError::Internal.into());
-            };
+            let (list, reservation) = response?;
+            reservations.push(reservation);
             for ((index, _), stamped) in keys.iter().zip(list) {
                 found[*index] = Some(stamped);
             }
         }
-        found.into_iter().map(|one| one.ok_or(BackendError::Internal.into())).collect()
+        let items: Option<Vec<StampedItem>> = found.into_iter().collect();
+        Ok(Round { items: items.ok_or(BackendError::Internal)?, _reservations: reservations })
+    }
+
+    /// Reserves memory for the items of one partition as soon as they arrive, or drops them.
+    fn reserve_items(
+        &self,
+        response: ItemResponse,
+    ) -> Result<(Vec<StampedItem>, Reservation), ItemError> {
+        let mut items = match response {
+            ItemResponse::Stamped(items) => items,
+            other => return Err(other.unexpected_response_error()),
+        };
+        let mut bytes = 0;
+        for item in &mut items {
+            bytes += compact(&mut item.found) + item.found.bytes;
+        }
+        let reservation = self.node.options.request_memory.reserve_result(bytes);
+        Ok((items, reservation.map_err(|_| ItemError::Overloaded)?))
     }
 }
 

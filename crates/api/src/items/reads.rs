@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - `Limit` and the 1 MB limit apply before the filter, so an empty page may have a continuation.
+//! - A page is shorter while the node is short of memory.
 //! - `LastEvaluatedKey` is present exactly when the page was truncated.
 //!
 //! Tested by the golden transcripts.
@@ -11,7 +12,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use meridian_base::limits::PAGE_BYTES_MAX;
 use meridian_control::region::TableRecord;
 use meridian_expression::Condition;
 use meridian_model::Item;
@@ -135,7 +135,7 @@ pub async fn run(
         end: read.bounds.1,
         reverse: read.reverse,
         limit: read.limit,
-        bytes_max: PAGE_BYTES_MAX,
+        bytes_max: backend.request_memory().page_bytes_max(),
         filter: read.filter,
         count_only,
         index: source.local_read(whole),
@@ -145,7 +145,7 @@ pub async fn run(
         .page(table, source.global_name(), request, read.consistency, fencing_tokens)
         .await?;
     let last = last_key(source, &page)?;
-    let size = ResponseSize { items: page.items.len(), bytes: page.bytes };
+    let size = ResponseSize::of(&page.items, page.bytes);
     let response = long_work::encode_page(backend, size, || {
         let mut out = Vec::with_capacity(256);
         let mut response = Object::open(&mut out);

@@ -16,7 +16,6 @@ use crate::backend::Backend;
 use crate::errors::{RequestError, validation_error};
 use crate::items::capacity::{Consumed, ReturnCapacity};
 use crate::partiql::{self, Outcome, Plan, Request, SingleItem};
-use crate::request::long_work::{self, ResponseSize};
 use meridian_routing::fencing::Tokens;
 
 pub async fn run(
@@ -40,15 +39,7 @@ pub async fn run(
     {
         return Err(error);
     }
-    let size = ResponseSize {
-        items: outcomes.len(),
-        bytes: outcomes.iter().flatten().map(|outcome| outcome.read_bytes).sum(),
-    };
-    let response = long_work::encode(backend, size, move || {
-        Ok(encode_response(return_capacity, &tables, &outcomes))
-    })
-    .await?;
-    Ok(response)
+    Ok(encode_response(return_capacity, &tables, &outcomes))
 }
 
 /// Returns the error with which a router holds and resends the whole batch. There is one only if
@@ -141,7 +132,9 @@ fn encode_response(
         let mut response = Object::open(responses.element());
         match outcome {
             Err(failure) => write_error(response.key("Error"), &failure.error),
-            Ok(Outcome { item: Some(item), .. }) => write_item(response.key("Item"), item),
+            Ok(Outcome { item: Some(item), .. }) => {
+                response.key("Item").extend_from_slice(item.as_ref())
+            }
             Ok(Outcome { item: None, .. }) => {}
         }
         if let Some(table) = table {

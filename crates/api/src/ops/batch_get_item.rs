@@ -4,11 +4,11 @@
 //!
 //! - A key is returned in `Responses` (or not, when there is no item) or in `UnprocessedKeys`.
 //! - Everything in the response is keyed as the request names the table, by name or by ARN.
-//! - The returned items stay within 16 MB. The remaining keys are unprocessed.
+//! - The returned items stay within 16 MB, and within the memory that the node has. The remaining keys are unprocessed.
 //!
-//! Tested by the golden transcripts, and below with reads that fail.
+//! Tested by the golden transcripts, by `api_tests/memory.rs` of `meridian-node`, and below with reads that fail.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 use meridian_base::limits::{BATCH_BYTES_MAX, BATCH_GET_KEYS_MAX};
@@ -24,6 +24,8 @@ use crate::items::capacity::{Consumed, ReturnCapacity};
 use crate::items::expressions::{Parameters, reject_unused_placeholders};
 use crate::items::projection::Selection;
 use crate::items::reads;
+use crate::memory::Reservation;
+use crate::memory::items::{compact, result_bytes};
 use crate::request::long_work;
 use crate::tables::table_lookup;
 use meridian_routing::fencing::Tokens;
@@ -46,11 +48,14 @@ pub async fn run(
         let table = table_lookup::serving_table(backend, &request.name, fencing_tokens)?;
         reads.push(request.bind(table)?);
     }
-    let found = join_all(reads.iter().map(|read| read.run(backend, fencing_tokens))).await;
+    let fetcher = Fetcher::new(backend, fencing_tokens);
+    let found = fetcher.fetch(&reads).await;
     let hold = found.iter().flatten().rev().find_map(|result| result.as_ref().err()?.hold());
     let size = long_work::size_of(found.iter().flatten().flatten());
-    let response =
-        long_work::encode(backend, size, || encode_response(return_capacity, &reads, found)).await;
+    let response = long_work::encode_reserved(backend, size, || {
+        encode_response(return_capacity, &reads, found)
+    })
+    .await;
     response.map_err(|error| RequestError::from(error).with_hold(hold))
 }
 
@@ -157,13 +162,85 @@ struct TableRead {
     consistency: Consistency,
 }
 
-impl TableRead {
-    async fn run(&self, backend: &dyn Backend, fencing_tokens: Option<&Tokens>) -> Found {
-        let gets = self
-            .keys
-            .iter()
-            .map(|key| backend.get(&self.table, key.clone(), self.consistency, fencing_tokens));
-        join_all(gets).await
+/// Reads the items of a batch, and holds the reservation of their memory.
+struct Fetcher<'r> {
+    backend: &'r dyn Backend,
+    fencing_tokens: Option<&'r Tokens>,
+    kept: Mutex<Kept>,
+}
+
+/// The items that the response will contain.
+struct Kept {
+    reservation: Reservation,
+    bytes: usize,
+    /// Whether an item did not fit, so that no further one is read.
+    is_full: bool,
+}
+
+impl<'r> Fetcher<'r> {
+    fn new(backend: &'r dyn Backend, fencing_tokens: Option<&'r Tokens>) -> Self {
+        let reservation = backend.request_memory().begin(None);
+        let kept = Mutex::new(Kept { reservation, bytes: 0, is_full: false });
+        Fetcher { backend, fencing_tokens, kept }
+    }
+
+    /// Reads in waves that would fit into the free memory even if every item had the maximum size. Unless the node is
+    /// short of memory, one wave covers the batch.
+    async fn fetch(&self, reads: &[TableRead]) -> Vec<Found> {
+        let mut keys = Vec::new();
+        for read in reads {
+            for key in &read.keys {
+                keys.push((read, key));
+            }
+        }
+        let mut found: Found = Vec::with_capacity(keys.len());
+        while found.len() < keys.len() {
+            let wave_items = self.backend.request_memory().wave_items_max();
+            let mut wave = Vec::new();
+            for &(read, key) in keys.iter().skip(found.len()).take(wave_items) {
+                wave.push(self.get(read, key));
+            }
+            let results = join_all(wave).await;
+            found.extend(results);
+            // A further wave could wait for the same timeout again.
+            if let Some(error) = found.iter().find_map(|result| result.as_ref().err().cloned()) {
+                found.resize(keys.len(), Err(error));
+            }
+        }
+        let mut found = found.into_iter();
+        reads.iter().map(|read| found.by_ref().take(read.keys.len()).collect()).collect()
+    }
+
+    async fn get(&self, read: &TableRead, key: &Key) -> Result<GetOutcome, BackendError> {
+        if self.is_full() {
+            return Err(BackendError::Overloaded);
+        }
+        let reading =
+            self.backend.get(&read.table, key.clone(), read.consistency, self.fencing_tokens);
+        let found = reading.await?;
+        self.keep(found)
+    }
+
+    /// Reserves memory for an item as soon as it arrives, or drops the item.
+    fn keep(&self, mut found: GetOutcome) -> Result<GetOutcome, BackendError> {
+        let overhead_bytes = compact(&mut found);
+        let mut kept = self.kept();
+        if kept.bytes + found.bytes > BATCH_BYTES_MAX
+            || kept.reservation.grow_result(result_bytes(found.bytes, overhead_bytes)).is_err()
+        {
+            kept.is_full = true;
+            return Err(BackendError::Overloaded);
+        }
+        kept.bytes += found.bytes;
+        Ok(found)
+    }
+
+    fn is_full(&self) -> bool {
+        self.kept().is_full
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -190,7 +267,7 @@ impl ResponseBuilder {
         let mut list = Array::open(&mut items);
         for (key, found) in read.keys.iter().zip(found) {
             match found {
-                Ok(found) if self.bytes + found.bytes <= BATCH_BYTES_MAX => {
+                Ok(found) => {
                     self.bytes += found.bytes;
                     self.succeeded += 1;
                     units += return_capacity.item_units(&read.table, &found, read.consistency);
@@ -198,7 +275,6 @@ impl ResponseBuilder {
                         read.selection.write(list.element(), item)?;
                     }
                 }
-                Ok(_) => remaining.push(key),
                 Err(error @ (BackendError::ResourceNotFound | BackendError::Internal)) => {
                     return Err(backend_error(error));
                 }

@@ -2,7 +2,7 @@
 
 use meridian_model::Item;
 use meridian_wire::json::{Array, Object};
-use meridian_wire::{ApiError, Fields, write_item};
+use meridian_wire::{Fields, write_item};
 
 use crate::backend::Backend;
 use crate::errors::RequestError;
@@ -35,13 +35,14 @@ pub async fn run(
                 None => None,
                 Some((cursor, last)) => Some((last, fingerprint.token(&cursor, &pages)?)),
             };
-            let size = ResponseSize { items: found.items.len(), bytes: found.bytes };
+            let size = ResponseSize::of(&found.items, found.bytes);
             let encode = || {
-                let projected = found
-                    .items
-                    .into_iter()
-                    .map(|item| Ok(pages.columns.project(decode_item(item)?)));
-                let items = projected.collect::<Result<Vec<Item>, ApiError>>()?;
+                let mut items = Vec::new();
+                let mut list = Array::open(&mut items);
+                for item in found.items {
+                    write_item(list.element(), &pages.columns.project(decode_item(item)?));
+                }
+                list.close();
                 Ok(encode_response(
                     |object| return_capacity.write(object, &name, &found.consumed),
                     &items,
@@ -58,29 +59,27 @@ pub async fn run(
         Plan::Write(write) => SingleItem::Write(write),
     };
     let outcome = partiql::run_single_item(backend, single_item, fencing_tokens).await?;
-    let items = outcome.item.as_slice();
-    let capacity =
-        |object: &mut Object<'_>| return_capacity.write(object, &name, &outcome.consumed);
-    let size = ResponseSize { items: items.len(), bytes: outcome.read_bytes };
-    let response =
-        long_work::encode(backend, size, || Ok(encode_response(capacity, items, None))).await?;
-    Ok(response)
-}
-
-/// Writes the response; `next` is the last key and the token.
-fn encode_response(
-    capacity: impl FnOnce(&mut Object<'_>),
-    items: &[Item],
-    next: Option<(Item, String)>,
-) -> Vec<u8> {
-    let mut out = Vec::with_capacity(256);
-    let mut object = Object::open(&mut out);
-    capacity(&mut object);
-    let mut list = Array::open(object.key("Items"));
-    for item in items {
-        write_item(list.element(), item);
+    let mut items = Vec::new();
+    let mut list = Array::open(&mut items);
+    if let Some(item) = &outcome.item {
+        list.element().extend_from_slice(item.as_ref());
     }
     list.close();
+    let capacity =
+        |object: &mut Object<'_>| return_capacity.write(object, &name, &outcome.consumed);
+    Ok(encode_response(capacity, &items, None))
+}
+
+/// Writes the response. `items` is a JSON array, and `next` is the last key and the token.
+fn encode_response(
+    capacity: impl FnOnce(&mut Object<'_>),
+    items: &[u8],
+    next: Option<(Item, String)>,
+) -> Vec<u8> {
+    let mut out = Vec::with_capacity(items.len() + 256);
+    let mut object = Object::open(&mut out);
+    capacity(&mut object);
+    object.key("Items").extend_from_slice(items);
     if let Some((last, token)) = next {
         write_item(object.key("LastEvaluatedKey"), &last);
         object.text("NextToken", &token);

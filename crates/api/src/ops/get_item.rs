@@ -37,7 +37,7 @@ pub async fn run(
     let key = schema.parse_key(&key).map_err(key_error)?;
     selection.check_keys(schema)?;
     let found = backend.get(&table, key, consistency, fencing_tokens).await?;
-    let size = ResponseSize { items: 1, bytes: found.bytes };
+    let size = ResponseSize::of(found.item.as_slice(), found.bytes);
     let response = long_work::encode(backend, size, || {
         let mut out = Vec::with_capacity(256);
         let mut response = Object::open(&mut out);

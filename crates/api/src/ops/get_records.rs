@@ -7,6 +7,7 @@ use meridian_wire::{ApiError, Fields};
 
 use crate::backend::Backend;
 use crate::errors::backend_error;
+use crate::memory::items::overhead_bytes;
 use crate::request::context::RequestContext;
 use crate::request::long_work::{self, ResponseSize};
 use crate::streams::records::Record;
@@ -59,7 +60,11 @@ pub async fn run(
                 }
                 Some(_) | None => false,
             };
-    let size = ResponseSize { items: changes.len(), bytes: page.bytes };
+    let mut size = ResponseSize { items: changes.len(), bytes: page.bytes, overhead_bytes: 0 };
+    for change in &page.changes {
+        size.overhead_bytes +=
+            change.old.iter().chain(&change.new).map(overhead_bytes).sum::<usize>();
+    }
     long_work::encode(backend, size, || {
         let mut out = Vec::with_capacity(512);
         let mut response = Object::open(&mut out);

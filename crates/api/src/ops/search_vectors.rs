@@ -79,7 +79,7 @@ pub async fn run(
     };
     let page = backend.search_vectors(&table, record, request, fencing_tokens).await?;
     let bytes = page.bytes();
-    let size = ResponseSize { items: page.hits.len(), bytes };
+    let size = ResponseSize { items: page.hits.len(), bytes, overhead_bytes: 0 };
     let response = long_work::encode_page(backend, size, || {
         let mut out = Vec::new();
         let mut response = Object::open(&mut out);

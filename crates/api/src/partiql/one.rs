@@ -3,14 +3,15 @@
 use meridian_expression::partiql::Returning;
 use meridian_model::Item;
 use meridian_partition::{Action, Done};
-use meridian_wire::ApiError;
+use meridian_wire::{ApiError, write_item};
 
 use super::plan::{ItemRead, ItemWrite};
-use crate::backend::{Backend, Consistency};
+use crate::backend::{Backend, BackendError, Consistency};
 use crate::errors::RequestError;
 use crate::items::capacity::{Consumed, item_read_units};
 use crate::items::projection::decode_item;
 use crate::items::writes::write;
+use crate::memory::Reserved;
 use crate::request::long_work::{self, ResponseSize};
 use meridian_routing::fencing::Tokens;
 
@@ -22,12 +23,9 @@ pub enum SingleItem {
 }
 
 /// The result of a single-item plan.
-#[derive(Debug)]
 pub struct Outcome {
-    /// The item to return, if any.
-    pub item: Option<Item>,
-    /// The size of the item that a read found; 0 for a write.
-    pub read_bytes: usize,
+    /// The JSON of the item to return, if any. A decoded document would need many times the memory.
+    pub item: Option<Reserved<Vec<u8>>>,
     pub consumed: Consumed,
 }
 
@@ -54,17 +52,29 @@ async fn run_read(
     let found = backend.get(&read.table, read.key, consistency, fencing_tokens).await?;
     let consumed = item_read_units(&read.table, &found, consistency).into();
     let is_match = |item: &Item| read.filter.as_ref().is_none_or(|filter| filter.matches(item));
-    let decode = || {
+    let size = ResponseSize::of(found.item.as_slice(), found.bytes);
+    let encode = || {
         Ok(found
             .item
             .map(decode_item)
             .transpose()?
             .filter(is_match)
-            .map(|item| read.columns.project(item)))
+            .map(|item| to_json(&read.columns.project(item))))
     };
-    let size = ResponseSize { items: 1, bytes: found.bytes };
-    let item = long_work::encode(backend, size, decode).await?;
-    Ok(Outcome { item, read_bytes: found.bytes, consumed })
+    let Some(json) = long_work::encode(backend, size, encode).await? else {
+        return Ok(Outcome { item: None, consumed });
+    };
+    let reservation = backend
+        .request_memory()
+        .reserve_result(json.len())
+        .map_err(|_| BackendError::Overloaded)?;
+    Ok(Outcome { item: Some(reservation.attach_to(json)), consumed })
+}
+
+fn to_json(item: &Item) -> Vec<u8> {
+    let mut json = Vec::new();
+    write_item(&mut json, item);
+    json
 }
 
 async fn run_write(
@@ -84,7 +94,8 @@ async fn run_write(
     })?;
     let consumed = Consumed::of_write(&table, &done);
     let item = returning.and_then(|returning| returned_attributes(returning, &action, done));
-    Ok(Outcome { item, read_bytes: 0, consumed })
+    let item = item.map(|item| backend.request_memory().charge_response(to_json(&item)));
+    Ok(Outcome { item, consumed })
 }
 
 /// Selects the attributes that `RETURNING` requests. An empty result yields no item.

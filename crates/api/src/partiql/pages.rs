@@ -56,7 +56,7 @@ pub async fn run_pages(
     let whole = source.needs_items(reads::Select::Projected, pages.columns.attributes());
     let items_max = (pages.ranges.len() > 1).then_some(SEVERAL_VALUES_ITEMS_MAX);
     let mut limit = start.limit.into_iter().chain(items_max).min();
-    let mut bytes_max = PAGE_BYTES_MAX;
+    let mut bytes_max = backend.request_memory().page_bytes_max();
     let (first, mut after) =
         start.cursor.map_or((0, None), |cursor| (cursor.range, Some(cursor.key)));
     let mut found =

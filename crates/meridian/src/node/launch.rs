@@ -4,6 +4,7 @@ use super::{archive, buckets};
 use crate::node::kind::Kind;
 use anyhow::Context;
 use meridian_api::RequestContext;
+use meridian_api::memory::RequestMemory;
 use meridian_base::NodeId;
 use meridian_client::tls::TlsMode;
 use meridian_config::{EngineChoice, FailurePolicy, NodeConfig, StaleRegionPolicy};
@@ -13,6 +14,7 @@ use meridian_replica::options::{DataDir, Options, SystemClock, system_resolver};
 use meridian_runtime::os;
 use meridian_server::ApiHandler;
 use meridian_server::http::RequestHandler;
+use meridian_server::load_shedding::{self, DEV_BYTES_MIN, NODE_BYTES_MIN};
 use meridian_storage::EngineKind;
 use meridian_transport::{Delays, Switch};
 use std::collections::BTreeMap;
@@ -43,6 +45,10 @@ pub async fn start(
     peers: TcpListener,
     switch: Switch,
 ) -> anyhow::Result<LaunchedNode> {
+    match kind {
+        Kind::Cluster => load_shedding::require_memory("a node", NODE_BYTES_MIN)?,
+        Kind::Dev => load_shedding::require_memory("`meridian dev`", DEV_BYTES_MIN)?,
+    }
     let options = options(config, kind, switch).await?;
     let node = Node::start(options, peers).await.context("the node cannot start")?;
     let context = RequestContext {
@@ -78,6 +84,10 @@ pub async fn options(
         Kind::Dev => DEV_MEMORY,
     }
     .with_overrides(config);
+    let request_memory_bytes = match config.request_memory_bytes {
+        Some(bytes) => usize::try_from(bytes)?,
+        None => load_shedding::default_limit(),
+    };
     let silence_ms = u64::try_from(config.silence.as_millis())?;
     let options = Options {
         node: NodeId(config.node_id),
@@ -99,6 +109,7 @@ pub async fn options(
         engine_memory_bytes: usize::try_from(memory.write_buffer_bytes)?,
         engine_cache_bytes: memory.cache_bytes,
         vector_cache_bytes: config.vector_cache_bytes.unwrap_or(memory.cache_bytes),
+        request_memory: RequestMemory::new(request_memory_bytes),
         partitions: config.partitions,
         splits: meridian_replica::options::SplitLimits {
             bytes: config.split_bytes,

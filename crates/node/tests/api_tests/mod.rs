@@ -9,6 +9,7 @@ mod index_reads;
 mod job_levels;
 mod jobs;
 mod legacy;
+mod memory;
 mod partiql;
 mod probes;
 mod streams;

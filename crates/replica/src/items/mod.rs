@@ -41,6 +41,7 @@ use crate::refused::{ItemError, Refused};
 use crate::throughput_buckets::Buckets;
 use bytes::Bytes;
 use meridian_api::backend::Consistency;
+use meridian_api::memory::RequestMemory;
 use meridian_api::timing::{self, Part};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
@@ -93,6 +94,7 @@ pub struct Items {
     replica_health: Arc<ReplicaHealth>,
     idempotency_tokens: TokensInUse,
     buckets: Buckets,
+    memory: RequestMemory,
 }
 
 /// The result of sending a request to one replica.
@@ -136,6 +138,7 @@ impl Items {
             replica_health,
             idempotency_tokens: TokensInUse::default(),
             buckets,
+            memory: options.request_memory.clone(),
         }
     }
 

@@ -12,6 +12,8 @@ use crate::partitions::hosting::HostedPartition;
 use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
+use meridian_api::memory::SMALL_BYTES_MAX;
+use meridian_api::memory::items::lazy_overhead_bytes;
 use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::codec::DecodeError;
@@ -55,13 +57,25 @@ impl Items {
             let span = span.with_integer("meridian.partition", partition).with_phases(phases);
             span.with_text("meridian.refusal", response.as_ref().err()).export();
         }
+        let bytes = response.as_ref().map_or(0, read_bytes);
+        let mut reservation = None;
+        if bytes > SMALL_BYTES_MAX {
+            match self.memory.reserve_result(bytes) {
+                Ok(reserved) => reservation = Some(reserved),
+                Err(_) => response = Err(Refused::Overloaded),
+            }
+        }
         if envelope.is_none() && matches!(response, Err(Refused::Overloaded)) {
             response = Err(Refused::Retry);
         }
         let is_long = response.as_ref().is_ok_and(ItemResponse::is_long_work);
         let head = envelope.map(|_| encode_phases(phases)).unwrap_or_default();
         let encode = move || Bytes::from(append_response(head, &response, position));
-        Ok(if is_long { Box::pin(rt::long_work::run(encode)).await } else { encode() })
+        let encoded = if is_long { Box::pin(rt::long_work::run(encode)).await } else { encode() };
+        Ok(match reservation {
+            Some(reservation) => Bytes::from_owner(reservation.attach_to(encoded)),
+            None => encoded,
+        })
     }
 
     async fn serve_at(
@@ -334,6 +348,19 @@ impl Items {
             queued,
             ticket: None,
         }))
+    }
+}
+
+/// The memory of the items that a read has found; 0 for other responses, which must not be refused for lack of memory.
+fn read_bytes(response: &ItemResponse) -> usize {
+    match response {
+        ItemResponse::Get(found) => found.bytes,
+        ItemResponse::Stamped(items) => items.iter().map(|item| item.found.bytes).sum(),
+        ItemResponse::Page(page) if response.is_long_work() => {
+            page.bytes + page.items.iter().map(lazy_overhead_bytes).sum::<usize>()
+        }
+        ItemResponse::Search(page) => page.bytes(),
+        _ => 0,
     }
 }
 

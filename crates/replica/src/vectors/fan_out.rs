@@ -55,7 +55,11 @@ pub async fn search(
                     .map(|page| (part, page)),
             );
         }
-        let _held = rt::long_work::reserve_memory(merged.bytes()).ok_or(ItemError::Overloaded)?;
+        let _held = node
+            .options
+            .request_memory
+            .reserve_result(merged.bytes())
+            .map_err(|_| ItemError::Overloaded)?;
         let Some((part, result)) = running.next().await else { return Ok(merged) };
         match result {
             Ok(SearchPage { hits, resume }) => {

@@ -15,9 +15,11 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use meridian_api::memory::{RequestMemory, SMALL_BYTES_MAX};
 use meridian_api::overloaded_error;
 use meridian_api::trace::Attribute;
 use meridian_base::limits;
+use meridian_client::http::ReserveBody;
 use meridian_routing::admission::RefusalPace;
 use meridian_routing::forwarding::Route;
 use meridian_server::http::{
@@ -26,7 +28,7 @@ use meridian_server::http::{
 use meridian_server::listener::{
     Caller, ConnectionAuth, HttpHandler, HttpResponse, with_connection_close,
 };
-use meridian_server::load_shedding::{self, RequestMemory};
+use meridian_server::load_shedding;
 use meridian_server::origin::Origin;
 use meridian_server::responses::{
     REQUEST_ID, RequestBody, RequestIds, is_health_check, read_body, text,
@@ -70,6 +72,7 @@ pub(crate) struct RouterEdge {
     regions: Vec<Option<HeaderValue>>,
     ids: RequestIds,
     memory: RequestMemory,
+    reserve_body: ReserveBody,
     refusals: Mutex<RefusalPace>,
     ok: Counter,
     throttled: Counter,
@@ -93,12 +96,14 @@ impl RouterEdge {
             Some(_) => 1,
             None => std::thread::available_parallelism().map_or(1, usize::from),
         };
+        let memory = RequestMemory::new(load_shedding::default_limit());
         RouterEdge {
             sampler: shared.config.traces.as_ref().map(|config| Sampler::start(config, resource)),
             regions: shared.config.regions.iter().map(|r| r.name.parse().ok()).collect(),
             shared,
             ids: RequestIds::default(),
-            memory: RequestMemory::new(load_shedding::default_limit()),
+            reserve_body: reserve_body_in(memory.clone()),
+            memory,
             refusals: Mutex::new(RefusalPace::new(REFUSALS_PER_CORE * cores as u64)),
             ok: count("answered"),
             throttled: count("throttled"),
@@ -152,7 +157,7 @@ impl RouterEdge {
         let mut reservation = self.memory.begin(unauthenticated_from);
         let take = |bytes| reservation.grow(bytes);
         let body = match read_body(body, limits::BODY_BYTES_MAX, BODY_TIMEOUT, take).await {
-            Ok(body) => reservation.attach_to(body),
+            Ok(body) => Bytes::from_owner(reservation.attach_to(body)),
             Err(error) => {
                 return self.respond_with_request_id(|id| protocol.body_error_response(error, id));
             }
@@ -177,8 +182,16 @@ impl RouterEdge {
                 if is_authenticated {
                     tally.journey.queue = table_key(&head, &body).unwrap_or_default();
                 }
-                let result =
-                    forward(shared, *route, protocol, &mut head, &body, &mut tally.journey).await;
+                let result = forward(
+                    shared,
+                    *route,
+                    protocol,
+                    &mut head,
+                    &body,
+                    &mut tally.journey,
+                    &self.reserve_body,
+                )
+                .await;
                 tally.end(&result);
                 result
             }
@@ -200,8 +213,9 @@ impl RouterEdge {
                 let may_be_unauthorized = !connection_auth.is_authenticated()
                     && !response.status().is_success()
                     && !response.headers().contains_key(&RETRY_AFTER);
-                let mut response =
-                    client_response(response.map(|body| self.memory.charge_response(body)));
+                let mut response = client_response(
+                    response.map(|body| Bytes::from_owner(self.memory.charge_response(body))),
+                );
                 if let Some(Some(name)) = self.regions.get(region) {
                     response.headers_mut().insert(REGION.clone(), name.clone());
                 }
@@ -264,6 +278,17 @@ impl RouterEdge {
         response.headers_mut().insert(REQUEST_ID.clone(), id);
         response
     }
+}
+
+/// Reserves memory for the response to a read while it arrives. A small response is never refused.
+fn reserve_body_in(memory: RequestMemory) -> ReserveBody {
+    Arc::new(move |bytes: usize| -> Option<Box<dyn Send>> {
+        if bytes <= SMALL_BYTES_MAX {
+            return Some(Box::new(()));
+        }
+        let reservation = memory.reserve_result(bytes).ok()?;
+        Some(Box::new(reservation))
+    })
 }
 
 fn table_key(head: &Parts, body: &[u8]) -> Option<TableKey> {

@@ -27,6 +27,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Response, StatusCode};
 use meridian_api::leader_hint::{LeaderHint, LeaderRequest};
 use meridian_base::NodeId;
+use meridian_client::http::ReserveBody;
 use meridian_routing::fencing::{Hold, Redirect};
 use meridian_routing::forwarding::{
     Access, Destination, Forwarding, Next, Outcome, Refusal, Resend, Route,
@@ -49,7 +50,8 @@ pub(crate) enum ForwardError {
     NotSent,
     /// A node may have received the request.
     Unknown,
-    /// The request was never sent, because its node has more requests than it can serve.
+    /// The request had no effect. Its node has more requests than it can serve, or the router has no memory for the
+    /// response to a read.
     Throttled,
     /// The request had no effect, and its client no longer waits.
     ClientLeft,
@@ -75,8 +77,10 @@ pub(crate) async fn forward(
     head: &mut Parts,
     body: &Bytes,
     journey: &mut Journey,
+    reserve_body: &ReserveBody,
 ) -> Result<Forwarded, ForwardError> {
-    let mut request = PendingRequest::new(shared, route, protocol, head, body, journey);
+    let mut request =
+        PendingRequest::new(shared, route, protocol, head, body, journey, reserve_body);
     if route == Route::Current {
         let prepared = tables::prepare_creation(shared, request.operation, body, request.deadline);
         prepared.await.map_err(ForwardError::Table)?;
@@ -102,6 +106,7 @@ struct PendingRequest<'r> {
     head: &'r mut Parts,
     body: &'r Bytes,
     journey: &'r mut Journey,
+    reserve_body: &'r ReserveBody,
     operation: Option<Operation>,
     /// Set if the request is about one item, whose leader the router may know.
     leader_request: Option<LeaderRequest<'r>>,
@@ -123,6 +128,7 @@ impl<'r> PendingRequest<'r> {
         head: &'r mut Parts,
         body: &'r Bytes,
         journey: &'r mut Journey,
+        reserve_body: &'r ReserveBody,
     ) -> Self {
         let target = target(head);
         let is_read = head.method != Method::POST || protocol == Protocol::Sts || is_read(target);
@@ -142,6 +148,7 @@ impl<'r> PendingRequest<'r> {
             head,
             body,
             journey,
+            reserve_body,
             operation,
             leader_request,
             was_rerouted: false,
@@ -263,6 +270,7 @@ impl<'r> PendingRequest<'r> {
             chosen_in: &self.routing_state,
             head: self.head,
             body: self.body,
+            reserve_body: self.reserve_body,
             table: self.journey.queue,
             is_held: self.was_rerouted || self.journey.waited_for.is_some(),
             deadline: self.deadline,

@@ -28,8 +28,8 @@ async fn a_read_leaves_a_node_that_hangs_but_passes_its_probes() {
     }
 }
 
-/// Passes requests on to a node, but replaces the response to a read by one that takes 4 s to arrive.
-async fn relay_slowly(mut router: TcpStream, node: SocketAddr) -> std::io::Result<()> {
+/// Passes requests on to a node, but replaces the response to a read by one of `bytes` that arrives at 40 bytes a second.
+async fn relay_slowly(mut router: TcpStream, node: SocketAddr, bytes: u64) -> std::io::Result<()> {
     let mut node = TcpStream::connect(node).await?;
     let mut buffer = vec![0; 4096];
     loop {
@@ -44,29 +44,46 @@ async fn relay_slowly(mut router: TcpStream, node: SocketAddr) -> std::io::Resul
         let length = node.read(&mut buffer).await?;
         router.write_all(&buffer[..length]).await?;
     }
-    router.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 160\r\n\r\n").await?;
-    for _ in 0..40 {
+    let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {bytes}\r\n\r\n");
+    router.write_all(head.as_bytes()).await?;
+    for _ in 0..bytes / 4 {
         router.write_all(b"data").await?;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())
 }
 
-#[tokio::test]
-async fn a_read_whose_response_is_arriving_is_not_repeated() {
+async fn world_with_slow_responses(bytes: u64) -> World {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let relay = listener.local_addr().unwrap();
-    let world = World::start(|config| {
+    World::start(|config| {
         tolerate_pauses(config);
         let node = config.regions[0].endpoints[0].as_str().parse().unwrap();
         config.regions[0].endpoints = vec![relay.into()];
         tokio::spawn(async move {
             while let Ok((router, _)) = listener.accept().await {
-                tokio::spawn(relay_slowly(router, node));
+                tokio::spawn(relay_slowly(router, node, bytes));
             }
         });
     })
-    .await;
+    .await
+}
+
+#[tokio::test]
+async fn a_read_whose_response_finds_no_memory_is_throttled() {
+    // Whatever the budget is, it holds only one such response.
+    let world = world_with_slow_responses(1 << 40).await;
+    let (status, body) = tokio::select! {
+        biased;
+        first = world.ask("GetItem") => first,
+        second = world.ask("GetItem") => second,
+    };
+    assert!(status == 400 && body.contains("ThrottlingException"), "{status} {body}");
+}
+
+#[tokio::test]
+async fn a_read_whose_response_is_arriving_is_not_repeated() {
+    let world = world_with_slow_responses(160).await;
     assert_eq!(world.ask("GetItem").await, (200, "data".repeat(40)));
     assert_eq!(reads(&world.nodes[0]), 1);
 }

@@ -29,7 +29,6 @@ use crate::listener::{
     Caller, ConnectionAuth, HttpHandler, HttpResponse, HttpServer, ListenLimits,
     with_connection_close,
 };
-use crate::load_shedding::RequestMemory;
 use crate::origin::Origin;
 use crate::responses::{
     BodyError, REQUEST_ID, RequestBody, RequestIds, answer, discard_body, is_health_check,
@@ -47,6 +46,7 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use meridian_api::Sender;
 use meridian_api::leader_hint::LeaderHint;
+use meridian_api::memory::RequestMemory;
 use meridian_api::timing::{self, FinishedRequest, RequestTiming};
 use meridian_api::trace::Span;
 
@@ -98,6 +98,11 @@ pub trait RequestHandler: Send + Sync + 'static {
         fencing_tokens: Option<&Tokens>,
     ) -> OperationResponse;
 
+    /// The budget in which the handler reserves memory, if it has one. The endpoint charges bodies to the same budget.
+    fn request_memory(&self) -> Option<RequestMemory> {
+        None
+    }
+
     /// See [`meridian_api::Backend::record_request`].
     fn record_request(&self, _request: &FinishedRequest<'_>, _span: Option<Span>) {}
 
@@ -135,7 +140,7 @@ pub trait RequestHandler: Send + Sync + 'static {
 pub struct EdgeLimits {
     /// Timeout for reading a request body.
     pub body: Duration,
-    /// The memory that all requests in progress may use.
+    /// The memory that all requests in progress may use, unless the handler has a budget.
     pub memory_bytes_max: usize,
     /// A request that takes this long enters the slow-request log.
     pub slow_request: Option<Duration>,
@@ -185,7 +190,8 @@ impl DynamoEdge {
         let clock = NodeClock::start();
         let ids = RequestIds::default();
         let meters = Meters::new();
-        let memory = RequestMemory::new(limits.memory_bytes_max);
+        let memory =
+            handler.request_memory().unwrap_or_else(|| RequestMemory::new(limits.memory_bytes_max));
         let signatures = None;
         let audit = None;
         let notice = ShutdownNotice::default();
@@ -293,7 +299,7 @@ impl DynamoEdge {
             },
             span.map(|span| span.end(target, Some(id), answer.status, took)),
         );
-        let body = self.memory.charge_response(answer.body);
+        let body = Bytes::from_owner(self.memory.charge_response(answer.body));
         let mut response = protocol.response(OperationResponse { body, ..answer });
         if head.headers.contains_key(&LEADER)
             && response.status().is_success()
@@ -350,7 +356,8 @@ impl DynamoEdge {
         if arrived_late || self.clock.has_expired(&head.headers, body.len()) {
             return Err(Rejection::Expired);
         }
-        share.reserve_execution(&body).map_err(|exhausted| Rejection::Body(exhausted.into()))?;
+        let objects = memchr::memchr_iter(b'{', &body).count();
+        share.reserve_execution(objects).map_err(|exhausted| Rejection::Body(exhausted.into()))?;
         if protocol == Protocol::Sts {
             let caller = signed.as_ref().map(|signed| &signed.key.identity.user);
             let answer = sts::respond(head, &body, caller, id);

@@ -2,6 +2,7 @@
 
 use meridian_admin::fault::{Fault, FaultKind, Target};
 use meridian_api::backend::{Backend, BackendError, Consistency, ReplicaChange};
+use meridian_api::memory::RequestMemory;
 use meridian_backup::buckets::Buckets;
 use meridian_base::{CLOCK_SKEW_MS_MAX, NodeId, PartitionId};
 use meridian_control::NodeAddresses;
@@ -57,6 +58,7 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         engine_memory_bytes: 4 << 20,
         engine_cache_bytes: 1 << 20,
         vector_cache_bytes: 1 << 20,
+        request_memory: RequestMemory::new(1 << 30),
         partitions: 2,
         secret: None,
         encryption: None,

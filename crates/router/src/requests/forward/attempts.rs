@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::future::select_all;
 use http::Response;
 use http::request::Parts;
-use meridian_client::http::{NoResponse, Progress};
+use meridian_client::http::{NoResponse, Progress, ReserveBody};
 use meridian_routing::admission::Sample;
 use meridian_routing::forwarding::Route;
 use meridian_server::http::{RETRY_AFTER, WORK, target};
@@ -53,7 +53,7 @@ pub(super) enum Attempt {
     NotSent,
     /// The request was sent, but no response arrived.
     NoResponse,
-    /// The node's admission refused the request, which was not sent.
+    /// The node's admission refused the request, which was not sent, or the response to a read found no memory.
     Throttled,
     /// The request was not sent, because its client left while it waited.
     ClientLeft,
@@ -70,6 +70,7 @@ pub(super) struct Outgoing<'r> {
     pub(super) chosen_in: &'r watch::Receiver<RoutingState>,
     pub(super) head: &'r Parts,
     pub(super) body: &'r Bytes,
+    pub(super) reserve_body: &'r ReserveBody,
     pub(super) table: TableKey,
     /// Whether the request has already waited for a failure or a move, and therefore keeps its deadline in a queue.
     pub(super) is_held: bool,
@@ -91,7 +92,7 @@ impl Outgoing<'_> {
     /// that are not in `tried`.
     pub(super) async fn read(&self, node: &Arc<Node>, tried: &[Arc<Node>]) -> Attempt {
         let current = self.shared.routing_state.borrow().region;
-        let progress = Progress::default();
+        let progress = Progress::new(Arc::clone(self.reserve_body));
         let mut first = pin!(self.send(node, Some(&progress)));
         // A search is not paginated, and would take as long at the next node.
         if target(self.head).ends_with(".SearchVectors") {
@@ -150,7 +151,7 @@ impl Outgoing<'_> {
     }
 
     fn begin_read(&self, node: Arc<Node>) -> Pending<'_> {
-        let progress = Progress::default();
+        let progress = Progress::new(Arc::clone(self.reserve_body));
         let reported = progress.clone();
         let attempt = Box::pin(async move {
             let chosen_in = self.shared.routing_state.subscribe();
@@ -267,6 +268,9 @@ impl Outgoing<'_> {
                     node.fail("cannot connect");
                 }
                 Attempt::NotSent
+            }
+            Err(NoResponse::Unknown(error)) if error.kind() == ErrorKind::OutOfMemory => {
+                Attempt::Throttled
             }
             Err(NoResponse::Unknown(_)) => Attempt::NoResponse,
         }

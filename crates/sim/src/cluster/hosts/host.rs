@@ -12,11 +12,12 @@ use crate::cluster::router::addresses_of;
 use crate::environment::clock::SimClock;
 use crate::environment::lifeline::{Lifeline, process_of};
 use crate::random::Random;
+use meridian_api::memory::RequestMemory;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::{BucketStorage, Buckets};
 use meridian_base::NodeId;
-use meridian_config::STALE_WAIT_DEFAULT;
+use meridian_config::{REQUEST_MEMORY_BYTES_MIN, STALE_WAIT_DEFAULT};
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_node::{Node, NodeOptions};
@@ -287,6 +288,7 @@ impl Host {
             engine_memory_bytes: 1 << 20,
             engine_cache_bytes: 0,
             vector_cache_bytes: 8 << 10,
+            request_memory: RequestMemory::new(REQUEST_MEMORY_BYTES_MIN),
             partitions: plan.partitions,
             secret: None,
             encryption: None,
