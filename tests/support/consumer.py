@@ -16,7 +16,8 @@ class Consumer(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["content-length"])))
         operation = self.headers.get("x-amz-target", "hook").split(".")[-1]
-        self.server.calls.setdefault(operation, []).extend(request.get("Records", []))
+        kept = [self.server.keep(record) for record in request.get("Records", [])]
+        self.server.calls.setdefault(operation, []).extend(kept)
         response = {
             "StreamDescription": {"StreamARN": ARN, "StreamStatus": "ACTIVE"},
             "Records": [{"SequenceNumber": "1"} for _ in request.get("Records", [])],
@@ -28,10 +29,14 @@ class Consumer(http.server.BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-def consumer(held):
-    """Returns the received records by operation (`hook` for a trigger), and the settings of the nodes."""
+def consumer(held, keep=lambda record: record):
+    """Returns the received records by operation (`hook` for a trigger), and the settings of the nodes.
+
+    `keep` reduces a record to what the test needs of it.
+    """
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Consumer)
     server.calls, url = {}, f"http://127.0.0.1:{server.server_port}"
+    server.keep = keep
     # A node that stops abandons its calls.
     server.handle_error = lambda *_: None
     threading.Thread(target=server.serve_forever, daemon=True).start()

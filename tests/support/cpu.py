@@ -2,12 +2,10 @@
 
 import contextlib
 import os
-import pathlib
-import tempfile
 import unittest
 from collections.abc import Iterable, Iterator
 
-from support.meridian import until
+from support import cgroups
 
 # A group that has used its quota pauses until the period ends. The default of 100 ms would dominate latency.
 PERIOD_US = 20_000
@@ -32,47 +30,10 @@ def on_core(core: int) -> Iterator[None]:
         os.sched_setaffinity(0, before)
 
 
-def own_cgroup() -> pathlib.Path:
-    """This process's cgroup in the hierarchy that has the controller: that of version 1, or else of 2."""
-    paths = {}
-    for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines():
-        _, controllers, path = line.split(":", 2)
-        paths |= dict.fromkeys(controllers.split(","), path)
-    for line in pathlib.Path("/proc/self/mountinfo").read_text().splitlines():
-        root, mount_point = line.split()[3:5]
-        kind, *_, options = line.split(" - ")[1].split()
-        if kind == "cgroup" and "cpu" in options.split(","):
-            return pathlib.Path(mount_point, os.path.relpath(paths["cpu"], root))
-        if kind == "cgroup2" and "cpu" not in paths:
-            return pathlib.Path(mount_point, os.path.relpath(paths[""], root))
-    raise unittest.SkipTest("requires a mounted cgroup file system")
-
-
-def parent_for_quotas(own: pathlib.Path) -> pathlib.Path:
-    """In version 2, only the children of a cgroup that delegates the controller can have a quota."""
-    for cgroup in own, *own.parents:
-        delegated = cgroup / "cgroup.subtree_control"
-        is_version_1 = (cgroup / "cpu.cfs_quota_us").exists()
-        is_delegating = delegated.exists() and "cpu" in delegated.read_text().split()
-        if (is_version_1 or is_delegating) and os.access(cgroup, os.W_OK):
-            return cgroup
-    raise unittest.SkipTest("requires a writable cgroup with the controller cpu")
-
-
-def dissolve(cgroup: pathlib.Path, home: pathlib.Path) -> bool:
-    """Moves the processes to `home`, and removes the cgroup. Raises `OSError` while one is still exiting."""
-    for pid in (cgroup / "cgroup.procs").read_text().split():
-        (home / "cgroup.procs").write_text(pid)
-    cgroup.rmdir()
-    return True
-
-
 @contextlib.contextmanager
 def quota(pids: Iterable[int], cores: float) -> Iterator[None]:
     """Limits the processes together to the CPU time of `cores`, which can be a fraction."""
-    own = own_cgroup()
-    cgroup = pathlib.Path(tempfile.mkdtemp(prefix="meridian-test-", dir=parent_for_quotas(own)))
-    try:
+    with cgroups.temporary("cpu") as cgroup:
         quota_us = round(cores * PERIOD_US)
         if (cgroup / "cpu.max").exists():
             (cgroup / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
@@ -82,5 +43,3 @@ def quota(pids: Iterable[int], cores: float) -> Iterator[None]:
         for pid in pids:
             (cgroup / "cgroup.procs").write_text(str(pid))
         yield
-    finally:
-        until(f"{cgroup} is removed", lambda: dissolve(cgroup, own))

@@ -14,7 +14,7 @@ import threading
 import time
 from typing import NamedTuple
 
-from support import cpu
+from support import cgroups, cpu
 from support.meridian import Failed, call, create_table, free_ports, get, insist, until
 
 NODES = 3
@@ -46,12 +46,14 @@ class Server:
         self.kind, self.path, self.admin, self.process = kind, path, admin, None
         self.region = region
         self.endpoint = endpoint
+        # The words before the program, which must end by executing it.
+        self.launcher = []
         with open(f"{path}.toml", "w") as file:
             file.write(settings)
 
     def start(self, program):
         with open(f"{self.path}.log", "a") as log:
-            words = [program, self.kind, "--config", f"{self.path}.toml"]
+            words = [*self.launcher, program, self.kind, "--config", f"{self.path}.toml"]
             self.process = subprocess.Popen(words, stderr=log)
 
     def is_ready(self):
@@ -84,10 +86,11 @@ class Load:
     when it ends. It then fails the test if a request has failed or a read has missed an item.
     """
 
-    def __init__(self, endpoint, name, ask=insist, tables=()):
+    def __init__(self, endpoint, name, ask=insist, tables=(), writes_per_s=WRITES_PER_S):
         self.endpoint, self.acknowledged, self.faults, self.slowest_s = endpoint, [], [], 0
         # Each of the other `tables` gets every tenth item too.
         self.ask, self.others = ask, {table: [] for table in tables}
+        self.interval_s = WRITERS / writes_per_s
         self.over = threading.Event()
         names = [f"{name}-{n}" for n in range(WRITERS)]
         self.writers = [threading.Thread(target=self.run, args=(n,), daemon=True) for n in names]
@@ -110,7 +113,7 @@ class Load:
     def run(self, writer):
         due = time.monotonic()
         for number in itertools.count():
-            due += WRITERS / WRITES_PER_S
+            due += self.interval_s
             if self.over.wait(max(0, due - time.monotonic())):
                 return
             began = time.monotonic()
@@ -278,12 +281,15 @@ class Cluster(NamedTuple):
         has_index=True,
         is_strong=False,
         cores=None,
+        memory_mib=None,
     ):
         """Starts a cluster that `held` stops. `settings` is TOML for nodes and router, `node_settings` for
         the nodes alone, and `router_settings` for the router. Each region has `size` nodes.
 
         `cores` gives each region a CPU quota, such as `{"r": 0.4}`, and requires root. The nodes then share
         one core, and the router and the calling thread another, until `held` is closed.
+
+        `memory_mib` limits each node and the router separately, also after a restart, and requires root.
         """
         shared = f'cluster_secret_file = "{secret_file}"' if secret_file else ""
         servers, endpoint = servers_of(
@@ -299,6 +305,8 @@ class Cluster(NamedTuple):
             node_core, client_core = cpu.two_cores()
             held.enter_context(cpu.on_core(client_core))
         for server in servers:
+            if memory_mib:
+                server.launcher = held.enter_context(cgroups.memory_limit(memory_mib))
             held.callback(server.stop)
             with cpu.on_core(node_core) if cores and server.region else contextlib.nullcontext():
                 server.start(program)
