@@ -100,6 +100,18 @@ impl RequestMemory {
         (self.free_bytes() / ITEM_BYTES_MAX).max(WAVE_ITEMS_MIN)
     }
 
+    /// Whether even a small request would be refused now.
+    pub fn is_exhausted(&self) -> bool {
+        let used = self.used();
+        let is_full = used.common + used.spare + SMALL_BYTES_MAX > self.0.bytes_max
+            && used.spare + SMALL_BYTES_MAX > self.eighth();
+        is_full || self.is_overdrawn(&used)
+    }
+
+    fn is_overdrawn(&self, used: &MemoryUsage) -> bool {
+        used.common / OVERDRAFT_FACTOR >= self.0.bytes_max
+    }
+
     fn free_bytes(&self) -> usize {
         (7 * self.eighth()).saturating_sub(self.used().common)
     }
@@ -171,7 +183,7 @@ impl Reservation {
         let common_bytes = bytes.min((7 * eighth).saturating_sub(used.common));
         let spare_bytes = bytes - common_bytes;
         let mut fits = spare_bytes == 0 || used.spare + spare_bytes <= spare_max;
-        fits &= used.common / OVERDRAFT_FACTOR < self.memory.0.bytes_max;
+        fits &= !self.memory.is_overdrawn(&used);
         if let Some(address) = self.unauthenticated_from {
             let own = used.by_address.get(&address).copied().unwrap_or_default();
             fits &= own + bytes <= 2 * eighth + spare_max;
@@ -275,7 +287,9 @@ mod tests {
         let first = memory.charge_response(vec![0_u8; 90 * MB]);
         assert_eq!(memory.begin(None).grow(MB), Err(MemoryExhausted));
         assert_eq!(memory.begin(None).grow(1000), Ok(()));
+        assert!(!memory.is_exhausted());
         let second = memory.charge_response(vec![0_u8; 40 * MB]);
+        assert!(memory.is_exhausted());
         assert_eq!(memory.begin(None).grow(1000), Err(MemoryExhausted));
         drop((first, second));
         assert_eq!(memory.begin(None).grow(MB), Ok(()));

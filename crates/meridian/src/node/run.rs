@@ -32,9 +32,9 @@ use meridian_server::credentials::{FindKey, IsRegion, Signatures};
 use meridian_server::faults::ConfigCheck;
 use meridian_server::http::{DynamoEdge, EdgeLimits};
 use meridian_server::listener::{HttpServer, ListenLimits};
+use meridian_server::process;
 use meridian_server::shutdown_notice::ShutdownNotice;
 use meridian_server::traces::Sampler;
-use meridian_server::{load_shedding, process};
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
@@ -181,10 +181,6 @@ impl RunningNode {
         let signatures = config
             .require_access_keys
             .then(|| Signatures::new(file_credentials, find_key, &config.region, is_region));
-        let memory_bytes_max = match config.request_memory_bytes {
-            Some(bytes) => usize::try_from(bytes)?,
-            None => load_shedding::default_limit(),
-        };
         let slow_request =
             (config.slow_request_ms > 0).then(|| Duration::from_millis(config.slow_request_ms));
         let resource = [
@@ -193,7 +189,7 @@ impl RunningNode {
             ("cloud.region", config.region.clone()),
         ];
         let resource = resource.map(|(key, text)| (key, Attribute::Text(text))).into();
-        let limits = EdgeLimits { memory_bytes_max, slow_request, ..EdgeLimits::default() };
+        let limits = EdgeLimits { slow_request, ..EdgeLimits::default() };
         let edge = DynamoEdge::new(&config.region, handler, limits)
             .with_signatures(signatures)
             .with_sampler(config.traces.as_ref().map(|traces| Sampler::start(traces, resource)))

@@ -320,6 +320,10 @@ fn client_response(response: Response<Bytes>) -> HttpResponse {
 }
 
 impl HttpHandler for ClientListener {
+    fn has_memory(&self) -> bool {
+        !self.edge.memory.is_exhausted()
+    }
+
     async fn answer(
         &self,
         request: Request<Incoming>,

@@ -464,6 +464,10 @@ impl HttpHandler for DynamoEdge {
         self.respond(request, caller, connection_auth)
     }
 
+    fn has_memory(&self) -> bool {
+        !self.memory.is_exhausted()
+    }
+
     fn panic_response(&self) -> HttpResponse {
         let mut response = api_error(&ApiError::InternalServerError, JSON_1_0);
         self.add_common_headers(&mut response, self.ids.next());
