@@ -40,6 +40,8 @@ use crate::tls::{MaybeTls, Trust};
 
 /// The header that names the region whose node responded. Before release 0.6.0, only routers add it.
 pub const REGION_HEADER: &str = "x-meridian-region";
+/// The header in which an overloaded server asks for a backoff, in milliseconds.
+pub const RETRY_AFTER_HEADER: &str = "x-amz-retry-after";
 /// The header of `/health/ready` that has the id of the node. A router's response lacks it.
 pub const NODE_HEADER: &str = "x-meridian-node";
 

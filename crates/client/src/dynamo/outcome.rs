@@ -4,7 +4,7 @@
 
 use super::messages::{Signer, error_code, error_message, request};
 use crate::aws_credentials::PLACEHOLDER_ID;
-use crate::http::{Endpoint, NoResponse, REGION_HEADER};
+use crate::http::{Endpoint, NoResponse, REGION_HEADER, RETRY_AFTER_HEADER};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use meridian_wire::Operation;
@@ -32,9 +32,6 @@ const THROTTLING: [&str; 4] = [
     "RequestLimitExceeded",
     "ThrottlingException",
 ];
-
-/// The header in which an overloaded server asks for a backoff, in milliseconds.
-const RETRY_AFTER_HEADER: &str = "x-amz-retry-after";
 
 /// The outcome of a call, with what the headers of its response say.
 #[derive(Debug, Clone, PartialEq)]

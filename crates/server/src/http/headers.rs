@@ -1,7 +1,7 @@
 //! The names of the headers that clients, routers and nodes exchange.
 
 use http::HeaderName;
-use meridian_client::http::{NODE_HEADER, REGION_HEADER};
+use meridian_client::http::{NODE_HEADER, REGION_HEADER, RETRY_AFTER_HEADER};
 
 pub(super) static CRC32: HeaderName = HeaderName::from_static("x-amz-crc32");
 /// Marks a request that had no effect, and lists the regions that have all of its tables, separated by commas.
@@ -21,4 +21,4 @@ pub static WORK: HeaderName = HeaderName::from_static("x-meridian-work-us");
 /// In a router's request: the router has recently throttled other requests for this node.
 pub static THROTTLING: HeaderName = HeaderName::from_static("x-meridian-throttling");
 /// The milliseconds for which an SDK waits at least before it retries.
-pub static RETRY_AFTER: HeaderName = HeaderName::from_static("x-amz-retry-after");
+pub static RETRY_AFTER: HeaderName = HeaderName::from_static(RETRY_AFTER_HEADER);
