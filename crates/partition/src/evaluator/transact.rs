@@ -318,12 +318,13 @@ impl Evaluator {
         sequence
     }
 
-    /// Evaluates actions until their items reach `bytes_max`. If one fails, all are evaluated, and the inner error lists
+    /// Evaluates actions until their sizes reach `bytes_max`. If one fails, all are evaluated, and the inner error lists
     /// the cause for each.
     fn evaluate_actions(
         &self,
         writes: &[Write],
         bytes_max: usize,
+        bytes_of: impl Fn(&Write, &Evaluation) -> usize,
     ) -> Result<Result<Vec<KeyedEvaluation>, TransactResponse>, PartitionError> {
         let mut evaluated = Vec::with_capacity(writes.len());
         let mut reasons = Vec::new();
@@ -340,7 +341,7 @@ impl Evaluator {
                 match self.evaluate(write, &key)? {
                     Ok(_) if is_cancelled => None,
                     Ok(evaluation) => {
-                        bytes += evaluation.image_bytes();
+                        bytes += bytes_of(write, &evaluation);
                         evaluated.push((key, evaluation));
                         None
                     }
@@ -394,7 +395,15 @@ impl Evaluator {
         if let Some(rejection) = self.refusal_for_writes(writes, now_ms) {
             return Ok(rejection);
         }
-        let evaluated = match self.evaluate_actions(writes, ATOMIC_STEPS_MAX * self.step_bytes)? {
+        let logged_bytes = |write: &Write, evaluation: &Evaluation| match write.action {
+            Action::Check => 0,
+            _ if self.keeps_old_images() => {
+                evaluation.old_image_bytes() + evaluation.new_image_bytes()
+            }
+            _ => evaluation.new_image_bytes(),
+        };
+        let bytes_max = ATOMIC_STEPS_MAX * self.step_bytes;
+        let evaluated = match self.evaluate_actions(writes, bytes_max, logged_bytes)? {
             Ok(evaluated) => evaluated,
             Err(cancellation) => return Ok(self.read_only_response(cancellation)),
         };
@@ -438,7 +447,11 @@ impl Evaluator {
         if let Some(rejection) = self.refusal_for_writes(writes, now_ms) {
             return Ok(rejection);
         }
-        let evaluated = match self.evaluate_actions(writes, self.step_bytes)? {
+        // A step is also bounded by what it reads, because the pipeline does nothing else meanwhile.
+        let touched_bytes = |_: &Write, evaluation: &Evaluation| {
+            evaluation.old_image_bytes() + evaluation.new_image_bytes()
+        };
+        let evaluated = match self.evaluate_actions(writes, self.step_bytes, touched_bytes)? {
             Ok(evaluated) => evaluated,
             Err(cancellation) => return Ok(self.read_only_response(cancellation)),
         };

@@ -61,10 +61,12 @@ impl Evaluation {
         self.state.as_ref()
     }
 
-    /// The size of the encoded item before the write and after it.
-    pub(super) fn image_bytes(&self) -> usize {
-        let before = self.state.as_ref().and_then(|state| state.image.as_ref());
-        before.map_or(0, Image::len) + self.after.as_ref().map_or(0, |(image, _)| image.len())
+    pub(super) fn old_image_bytes(&self) -> usize {
+        self.state.as_ref().and_then(|state| state.image.as_ref()).map_or(0, Image::len)
+    }
+
+    pub(super) fn new_image_bytes(&self) -> usize {
+        self.after.as_ref().map_or(0, |(image, _)| image.len())
     }
 
     /// The image and size of the item after the write, or `None` if the item does not exist then.

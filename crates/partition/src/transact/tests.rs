@@ -117,6 +117,19 @@ fn large_items_are_prepared_and_resolved_in_steps() {
 }
 
 #[test]
+fn large_items_that_a_command_does_not_carry_leave_it_single() {
+    let mut leader = Leader::new(1);
+    for n in 0..25 {
+        leader.done(&put(n, &"x".repeat(390_000)));
+    }
+    let checks = (0..25).map(|n| check(n, condition("attribute_exists(v)", &[]))).collect();
+    for writes in [checks, (0..25).map(delete).collect()] {
+        let response = step(&mut leader, Transact::Single(head(1), None, writes));
+        assert!(matches!(response, TransactResponse::Done(_)));
+    }
+}
+
+#[test]
 fn a_token_commits_once() {
     let mut leader = Leader::new(1);
     let single = |id, fingerprint| {

@@ -12,7 +12,7 @@
 //!   nothing also waits for a leadership confirmation that started after it arrived.
 //! - `Unknown` is returned to the client unchanged. A request is retried only if it was rejected
 //!   before it entered a log, or was fenced.
-//! - A request that needs several commands is completed before the next one is evaluated.
+//! - A request that needs several commands is completed before the next one in the queue is evaluated.
 //!
 //! Tested by every simulation seed.
 

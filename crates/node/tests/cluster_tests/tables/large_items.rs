@@ -74,7 +74,7 @@ async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome 
 async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = large_items(dir.path()).await;
-    let before = hosted.replica.header().position;
+    let before = log_old_images(&hosted).await;
 
     let mut reasons = vec![None; ITEMS];
     reasons[ITEMS - 1] = Some(CancelReason::ConditionFailed(None));
@@ -82,7 +82,6 @@ async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() 
     assert_eq!(outcome, TransactWriteOutcome::Cancelled(reasons));
     assert_eq!(hosted.replica.header().position, before, "a cancelled transaction has written");
 
-    let before = log_old_images(&hosted).await;
     let outcome = update_all(&cluster, "attribute_exists(v)").await;
     assert!(matches!(outcome, TransactWriteOutcome::Done(done) if done.len() == ITEMS));
     let limits = ReadLimits { records: 100, bytes: usize::MAX };

@@ -16,6 +16,8 @@ use meridian_base::{Change, Sequence};
 use meridian_partition::{
     Done, Evaluated, Evaluator, Link, PartitionError, Replicated, Transact, TransactResponse,
 };
+use meridian_runtime as rt;
+use tokio::sync::oneshot;
 
 /// The result of a request, or `None` if it needs another step.
 type StepResult<T> = Result<Option<Evaluated<T>>, PartitionError>;
@@ -37,8 +39,12 @@ impl Pipeline {
                 None => Steps::Merge(merge, reply),
             },
             Steps::Transaction(mut transaction, reply) => {
+                let is_first_step = transaction.prepared.is_empty();
                 match transaction.step(evaluator, now_ms).transpose() {
                     Some(evaluated) => return self.settle(evaluated, reply),
+                    None if is_first_step && !transaction.prepared.is_empty() => {
+                        Steps::Transaction(transaction, without_retries(reply))
+                    }
                     None => Steps::Transaction(transaction, reply),
                 }
             }
@@ -50,10 +56,23 @@ impl Pipeline {
         let Some(remainder) = self.remainder.take() else { return };
         match *remainder {
             Steps::Merge(_, reply) => drop(reply.send(Err(Refused::Retry))),
-            // A repeated prepare would conflict with its own intents. The coordinator releases them instead.
-            Steps::Transaction(_, reply) => drop(reply.send(Err(Refused::Unknown))),
+            Steps::Transaction(_, reply) => drop(reply.send(Err(Refused::Retry))),
         }
     }
+}
+
+/// Turns every refusal of a partly applied prepare into an unknown outcome, so that its coordinator releases the
+/// intents. A repeated prepare would conflict with them.
+fn without_retries(reply: Reply<TransactResponse>) -> Reply<TransactResponse> {
+    let (sender, response) = oneshot::channel();
+    rt::spawn(async move {
+        let result = match response.await {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(_)) | Err(_) => Err(Refused::Unknown),
+        };
+        let _ = reply.send(result);
+    });
+    sender
 }
 
 /// The changes of another region. Even a small one can add a large old image.
