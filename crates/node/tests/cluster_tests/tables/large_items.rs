@@ -98,7 +98,7 @@ async fn replicated_deletes_of_large_items_take_several_commands() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = large_items(dir.path()).await;
     log_old_images(&hosted).await;
-    let before = *hosted.replica.header();
+    let before = hosted.replica.header();
     let region = RegionId::new(9);
     let delete = |number| Change {
         key: key(number).encode().into_bytes(),
