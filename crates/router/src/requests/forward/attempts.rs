@@ -44,8 +44,9 @@ const READ_ATTEMPTS_MAX: usize = 3;
 const WRITE_DELAY_MIN: Duration = Duration::from_secs(1);
 /// The time in which a link of 8 Mbit/s transmits one byte. A large body is slow even if nothing is queued.
 const TIME_PER_BYTE: Duration = Duration::from_micros(1);
-/// A node under a CPU quota, or on a shared core, pauses for about this long even if nothing is queued.
-const SCHEDULING_PAUSE: Duration = Duration::from_millis(20);
+/// A node under a CPU quota pauses for about this long even if nothing is queued, because Linux enforces a quota in
+/// periods of 100 ms by default. A shorter allowance also keeps the node's batches too small to work off a backlog.
+const SCHEDULING_PAUSE: Duration = Duration::from_millis(70);
 
 /// How an attempt ended.
 pub(super) enum Attempt {
