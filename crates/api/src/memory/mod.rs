@@ -36,6 +36,8 @@ const OVERDRAFT_FACTOR: usize = 2;
 const PAGE_DIVISOR: usize = 16;
 /// A batch reads at least this many items at once, so that small items need few round trips under pressure.
 const WAVE_ITEMS_MIN: usize = 8;
+/// Suffices for several large items, or for one large document.
+const HEADROOM_BYTES: usize = 6 << 20;
 
 fn refusals() -> Counter {
     counter!("meridian_requests_without_memory_total")
@@ -98,6 +100,11 @@ impl RequestMemory {
     /// The number of items of unknown size that a batch may read at once now.
     pub fn wave_items_max(&self) -> usize {
         (self.free_bytes() / ITEM_BYTES_MAX).max(WAVE_ITEMS_MIN)
+    }
+
+    /// Whether a batch that can be shortened may take this much more, and still leaves memory for single items.
+    pub fn leaves_headroom(&self, bytes: usize) -> bool {
+        self.free_bytes() >= bytes + HEADROOM_BYTES
     }
 
     /// Whether even a small request would be refused now.

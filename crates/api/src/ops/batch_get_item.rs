@@ -11,7 +11,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
-use meridian_base::limits::{BATCH_BYTES_MAX, BATCH_GET_KEYS_MAX};
+use meridian_base::limits::{BATCH_BYTES_MAX, BATCH_GET_KEYS_MAX, ITEM_BYTES_MAX};
 use meridian_control::region::TableRecord;
 use meridian_model::{Item, Key};
 use meridian_partition::GetOutcome;
@@ -162,6 +162,10 @@ struct TableRead {
     consistency: Consistency,
 }
 
+fn is_limit_of_table(error: &BackendError) -> bool {
+    matches!(error, BackendError::Throttled | BackendError::Exceeded(_))
+}
+
 /// Reads the items of a batch, and holds the reservation of their memory.
 struct Fetcher<'r> {
     backend: &'r dyn Backend,
@@ -203,7 +207,8 @@ impl<'r> Fetcher<'r> {
             let results = join_all(wave).await;
             found.extend(results);
             // A further wave could wait for the same timeout again.
-            if let Some(error) = found.iter().find_map(|result| result.as_ref().err().cloned()) {
+            let mut errors = found.iter().filter_map(|result| result.as_ref().err());
+            if let Some(error) = errors.find(|error| !is_limit_of_table(error)).cloned() {
                 found.resize(keys.len(), Err(error));
             }
         }
@@ -225,8 +230,11 @@ impl<'r> Fetcher<'r> {
     fn keep(&self, mut found: GetOutcome) -> Result<GetOutcome, BackendError> {
         let overhead_bytes = compact(&mut found);
         let mut kept = self.kept();
-        if kept.bytes + found.bytes > BATCH_BYTES_MAX
-            || kept.reservation.grow_result(result_bytes(found.bytes, overhead_bytes)).is_err()
+        let bytes = result_bytes(found.bytes, overhead_bytes);
+        let total = kept.bytes + found.bytes;
+        if total > BATCH_BYTES_MAX
+            || (total > ITEM_BYTES_MAX && !self.backend.request_memory().leaves_headroom(bytes))
+            || kept.reservation.grow_result(bytes).is_err()
         {
             kept.is_full = true;
             return Err(BackendError::Overloaded);

@@ -59,7 +59,7 @@ async fn batches_and_pages_shrink_to_the_free_memory() {
     let fitting = BATCH_BYTES_MAX / LARGE_BYTES;
     assert_eq!(batch_get(&served, "large", 60).await, (fitting, 60 - fitting));
     let _taken = take_memory(&served, FREE_BYTES);
-    assert_eq!(batch_get(&served, "large", 60).await, (2, 58));
+    assert_eq!(batch_get(&served, "large", 60).await, (1, 59));
     let page = told(&served, Operation::Scan, r#"{"TableName":"large"}"#).await;
     assert!(page["Count"] == 1 && page["LastEvaluatedKey"].is_object());
 }
