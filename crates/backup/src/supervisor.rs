@@ -77,7 +77,10 @@ impl ArchiveSupervisor {
                 if self.archive.is_configured() {
                     return false;
                 }
-                self.warn_unarchived("a backup is pending");
+                // With recovery enabled, this is repeated until the node has an archive.
+                if self.unarchived_report.is_none() {
+                    self.warn_unarchived("a backup is pending");
+                }
                 return true;
             };
             let archive = Arc::clone(&self.archive);

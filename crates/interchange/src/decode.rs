@@ -15,7 +15,7 @@ use zstd::stream::raw::{Decoder as ZstdDecoder, Operation as _, OutBuffer};
 /// The compressed bytes that are decompressed at a time. With zstd, every four of them can expand to 128 KiB.
 pub const PIECE_BYTES: usize = 1024;
 /// The size of zstd's output buffer.
-const ZSTD_OUT_BYTES: usize = 128 * 1024;
+const ZSTD_OUT_BYTES: usize = 16 * 1024;
 
 /// The object does not have the specified compression type, or is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

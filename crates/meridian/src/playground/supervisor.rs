@@ -22,6 +22,7 @@ use meridian_client::tls::{Part, Tls, TlsMode};
 use meridian_config::{TlsConfig, VaultConfig};
 use meridian_derive::ThreadSafe;
 use meridian_drill::cluster::playground::VAULT as PLAYGROUND_VAULT;
+use meridian_runtime::threads::WORKERS_VARIABLE;
 use meridian_server::process::replace_file;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -43,8 +44,6 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(500);
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A child that has not exited this long after SIGTERM is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The environment variable that sets tokio's number of worker threads. The default is the number of cores.
-const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// The capacity of the channel that reports the exits of children.
 const PENDING_EXITS_MAX: usize = 1024;
 
@@ -238,8 +237,8 @@ impl Supervisor {
         let mut command = Command::new(&self.program);
         command.args([subcommand, "--config"]).arg(config);
         command.env(PLAYGROUND_VARIABLE, "1");
-        if std::env::var_os(THREADS_VARIABLE).is_none() {
-            command.env(THREADS_VARIABLE, threads_per_node(self.shape.nodes().count()).to_string());
+        if std::env::var_os(WORKERS_VARIABLE).is_none() {
+            command.env(WORKERS_VARIABLE, threads_per_node(self.shape.nodes().count()).to_string());
         }
         command
             .stdin(Stdio::null())

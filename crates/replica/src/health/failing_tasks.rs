@@ -49,6 +49,7 @@ pub fn find(node: &NodeContext) -> TaskFindings {
 fn judge(tasks: &[TaskStatus]) -> TaskFindings {
     let unarchived = tasks.iter().filter(|task| is_unarchived(task)).count();
     let mut archive_failure = longest_archive_error(tasks);
+    let is_archive_failing = archive_failure.is_some();
     if archive_failure.is_none() && unarchived > 0 {
         archive_failure = Some(format!(
             "point-in-time recovery has not begun after {PREPARATION_MINUTES_MAX} minutes in {unarchived} of its \
@@ -61,7 +62,7 @@ fn judge(tasks: &[TaskStatus]) -> TaskFindings {
             failures.insert(task.name, failure(task, PANICKED, true));
         } else if let Some(error) = lasting_error(task)
             // Many other tasks use the archive, and fail with it.
-            && archive_failure.is_none()
+            && !is_archive_failing
             && !REPORTED_ELSEWHERE.contains(&task.name)
         {
             failures.entry(task.name).or_insert_with(|| failure(task, error, false));
