@@ -105,7 +105,13 @@ async fn collect_body(
         if first.len() + all.len() + part.len() > bytes_max {
             return Err(BodyError::TooLarge);
         }
-        take(part.len())?;
+        if take(part.len()).is_err() {
+            let remaining_max = bytes_max - (first.len() + all.len() + part.len());
+            drop((first, all, part));
+            // Otherwise the client would see a broken connection instead of the throttle.
+            Box::pin(skip_body(body, remaining_max)).await;
+            return Err(BodyError::NoMemory);
+        }
         if first.is_empty() && all.is_empty() {
             first = part;
             continue;
@@ -124,19 +130,21 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads and discards a body, because many clients read no response until they have sent the whole request. Returns
 /// false if the body is too long or too slow, in which case the connection must be closed.
-pub(crate) async fn discard_body(mut body: impl RequestBody) -> bool {
-    let discarding = async {
-        let mut bytes = 0;
-        while let Some(frame) = body.frame().await {
-            let Ok(frame) = frame else { return false };
-            bytes += frame.data_ref().map_or(0, Bytes::len);
-            if bytes > DISCARD_BYTES_MAX {
-                return false;
-            }
+pub(crate) async fn discard_body(body: impl RequestBody) -> bool {
+    tokio::time::timeout(DISCARD_TIMEOUT, skip_body(body, DISCARD_BYTES_MAX)).await.unwrap_or(false)
+}
+
+/// Returns whether the body has ended within `bytes_max`.
+async fn skip_body(mut body: impl RequestBody, bytes_max: usize) -> bool {
+    let mut bytes = 0;
+    while let Some(frame) = body.frame().await {
+        let Ok(frame) = frame else { return false };
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+        if bytes > bytes_max {
+            return false;
         }
-        true
-    };
-    tokio::time::timeout(DISCARD_TIMEOUT, discarding).await.unwrap_or(false)
+    }
+    true
 }
 
 /// The alphabet of AWS's request ids.

@@ -124,6 +124,9 @@ async fn what_finds_no_memory_is_throttled() {
     let (head, body) = raw(&server, &post("x-amz-target: A.B\r\n", &"x".repeat(999))).await;
     assert!(head.starts_with("http/1.1 400"), "{head}");
     assert!(body.contains("#ThrottlingException"), "{body}");
+    // The client cannot send this much unless the server reads it.
+    let (_, body) = raw(&server, &post("x-amz-target: A.B\r\n", &"x".repeat(15 << 20))).await;
+    assert!(body.contains("#ThrottlingException"), "{body}");
     // All of it was given back.
     for _ in 0..10 {
         let (_, body) = raw(&server, &post("x-amz-target: A.B\r\n", &"x".repeat(300))).await;
