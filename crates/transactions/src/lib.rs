@@ -47,7 +47,7 @@ use meridian_replica::messages::items::{ItemRequest, ItemResponse};
 use meridian_replica::refused::ItemError;
 use meridian_routing::fencing::Tokens;
 use meridian_runtime as rt;
-use scope::Scope;
+use scope::{Scope, resolution_time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -306,7 +306,7 @@ impl Transaction<'_> {
     }
 
     async fn commit_in_two_phases(
-        self,
+        mut self,
         parts: Parts,
         token: Option<Token>,
     ) -> Result<TransactWriteOutcome, Failure> {
@@ -323,6 +323,7 @@ impl Transaction<'_> {
                 return outcome;
             }
         };
+        self.deadline += resolution_time(&done);
         rt::intercept(rt::Point::Progress("transaction prepared")).await;
         join(self.commit(participants, token, done, prepared_ms), self.store_claim()).await.0
     }

@@ -9,6 +9,7 @@ use meridian_control::global::GlobalState;
 use meridian_control::region::TableRecord;
 use meridian_control::strong::Phase;
 use meridian_control::table::GlobalSnapshot;
+use meridian_partition::Done;
 use meridian_partition::transact::Placement;
 use meridian_replica::context::NodeContext;
 use meridian_replica::partitions::strong::placement_of;
@@ -22,6 +23,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the release of intents may delay the response. Recovery releases those that remain.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The rate of old and new items that a busy region is expected to resolve.
+const RESOLVED_BYTES_PER_MS: usize = 4_000;
+
+/// The time that the resolution of these items may take in addition to [`Timeouts::total`].
+pub(crate) fn resolution_time(done: &[Done]) -> Duration {
+    let bytes: usize = done.iter().map(|one| one.old_bytes + one.new_bytes).sum();
+    Duration::from_millis((bytes / RESOLVED_BYTES_PER_MS) as u64)
+}
 
 /// The timeouts of a transaction. On strong tables, each step may take two further round trips.
 #[derive(Clone, Copy, Default)]
