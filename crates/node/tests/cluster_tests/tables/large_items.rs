@@ -1,6 +1,7 @@
 //! Small requests that change large items, and therefore need several commands.
 
 use crate::cluster_tests::harness::testing::{Cluster, answered, strong_get};
+use crate::cluster_tests::tables::streams::turn_on;
 use crate::cluster_tests::tables::transact::single_partition;
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{CancelReason, TransactWrite, TransactWriteOutcome};
@@ -10,11 +11,8 @@ use meridian_base::{
 };
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Key};
-use meridian_partition::{
-    Action, Consumer, ReadLimits, ReplicatedOutcome, Returns, Write, read_changes,
-};
+use meridian_partition::{Action, ReadLimits, ReplicatedOutcome, Returns, Write, read_changes};
 use meridian_replica::partitions::hosting::HostedPartition;
-use meridian_replica::partitions::pipeline::InternalRequest;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -34,9 +32,9 @@ async fn large_items(dir: &Path) -> (Cluster, Arc<HostedPartition>) {
     (cluster, hosted)
 }
 
-async fn log_old_images(hosted: &HostedPartition) -> Position {
-    let start = InternalRequest::StartConsumer(Consumer::Stream);
-    answered(async || hosted.execute_internal(start.clone()).await).await;
+/// Enables a stream, and returns the position at which it begins.
+async fn log_old_images(cluster: &Cluster, hosted: &HostedPartition) -> Position {
+    turn_on(cluster.node(1)).await;
     hosted.replica.header().position
 }
 
@@ -74,7 +72,7 @@ async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome 
 async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = large_items(dir.path()).await;
-    let before = log_old_images(&hosted).await;
+    let before = log_old_images(&cluster, &hosted).await;
 
     let mut reasons = vec![None; ITEMS];
     reasons[ITEMS - 1] = Some(CancelReason::ConditionFailed(None));
@@ -97,7 +95,7 @@ async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() 
 async fn replicated_deletes_of_large_items_take_several_commands() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, hosted) = large_items(dir.path()).await;
-    log_old_images(&hosted).await;
+    log_old_images(&cluster, &hosted).await;
     let before = hosted.replica.header();
     let region = RegionId::new(9);
     let delete = |number| Change {
