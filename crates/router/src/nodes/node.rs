@@ -247,10 +247,16 @@ impl Node {
 
     /// Renews or opens connections until `wanted` exist, a limited number per call. Errors are ignored, because the
     /// probes detect failures.
-    pub(crate) async fn warm(self: &Arc<Self>, wanted: usize) {
-        let missing = wanted.saturating_sub(self.spare_connections() + self.admission.in_flight());
-        let additions = (0..missing.min(HANDSHAKES_MAX)).map(|_| async {
+    ///
+    /// Beyond `minimum`, a call opens only one connection. A handshake costs as much as ten requests, and the
+    /// requests that are being served must not wait for connections that may never be used.
+    pub(crate) async fn warm(self: &Arc<Self>, minimum: usize, wanted: usize) {
+        let open = self.spare_connections() + self.admission.in_flight();
+        let missing = wanted.saturating_sub(open).min(HANDSHAKES_MAX);
+        let handshakes = minimum.saturating_sub(open).max(1);
+        let additions = (0..missing).map(|position| async move {
             if !self.endpoint.renew_connection(self.readiness_request()).await
+                && position < handshakes
                 && let Ok(connection) = Arc::clone(self).connect().await
             {
                 self.endpoint.add_connection(connection);

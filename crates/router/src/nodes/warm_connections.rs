@@ -58,7 +58,7 @@ pub(crate) async fn keep_warm(shared: Arc<Shared>) {
             let node = Arc::clone(node);
             busy.push(Arc::clone(&node));
             warming.push(async move {
-                node.warm(wanted).await;
+                node.warm(CONNECTIONS_MIN, wanted).await;
                 node
             });
         }

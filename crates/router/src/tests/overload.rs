@@ -146,6 +146,16 @@ async fn every_region_has_warm_connections_and_a_late_probe_keeps_them() {
 }
 
 #[tokio::test]
+async fn a_pool_grows_by_one_connection_at_a_time() {
+    let world = world_without_probes().await;
+    let node = world.router.shared.nodes()[0].clone();
+    let minimum = warm_connections::CONNECTIONS_MIN;
+    world.until(|_| node.spare_connections() == minimum).await;
+    node.warm(minimum, 100).await;
+    assert_eq!(node.spare_connections(), minimum + 1);
+}
+
+#[tokio::test]
 async fn the_late_probes_of_a_loaded_node_do_not_count_towards_its_ejection() {
     let world = world_without_probes().await;
     let shared = &world.router.shared;
