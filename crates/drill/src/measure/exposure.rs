@@ -39,7 +39,7 @@ const TAKEOVER_CALLS: usize = 8;
 #[derive(Debug, Default)]
 pub struct FailoverObservations {
     pub exposures: Vec<ReplicationCheck>,
-    /// Keys that the clients' new region lacked and another surviving region had.
+    /// Keys with a write that the clients' new region lacked and a surviving region had.
     pub elsewhere: BTreeSet<Key>,
     /// From T0 until the first response from another region, for the slowest failover.
     pub failover: Option<Nanos>,
@@ -249,19 +249,13 @@ impl<'a, 'context> Observer<'a, 'context> {
             ));
             break;
         }
-        let absent: BTreeSet<Key> = exposure
-            .visible
-            .iter()
-            .filter(|entry| entry.1.is_none())
-            .map(|entry| *entry.0)
-            .collect();
-        self.observed.exposures.push(exposure);
+        let outdated = exposure.outdated_keys(&calls);
         for other in (0..self.cluster.regions.len()).filter(|other| *other != usize::from(region)) {
-            let visible = self.read_in_region(other, &absent).await?.into_iter().flatten();
-            self.observed
-                .elsewhere
-                .extend(visible.filter(|entry| entry.1.is_some()).map(|entry| entry.0));
+            if let Some(contents) = self.read_in_region(other, &outdated).await? {
+                self.observed.elsewhere.extend(exposure.keys_newer_in(&contents));
+            }
         }
+        self.observed.exposures.push(exposure);
         Ok(())
     }
 

@@ -3,6 +3,8 @@
 //! # Invariants
 //!
 //! - A write is missing only if a client read showed another region without it.
+//! - A write with an unknown outcome can take effect after its timeout. A write that it may have replaced still counts
+//!   towards the RPO, but the cluster need not list it.
 //!
 //! Tested by `rpo_rto/tests.rs`.
 
@@ -61,6 +63,28 @@ impl ReplicationCheck {
         };
         call.acknowledged_write().is_some() && call.ended >= from && is_of_region
     }
+
+    /// The keys that the other region showed without an item, or with a write that is older than one of `calls`.
+    pub fn outdated_keys(&self, calls: &[Record]) -> BTreeSet<Key> {
+        let mut keys = BTreeSet::new();
+        for call in calls.iter().filter(|call| self.includes_write(call)) {
+            if self.visible.get(&call.key).is_some_and(|shown| *shown < call.write()) {
+                keys.insert(call.key);
+            }
+        }
+        keys
+    }
+
+    /// The keys for which `contents` has a newer write than the other region showed.
+    pub fn keys_newer_in(&self, contents: &Contents) -> BTreeSet<Key> {
+        let mut keys = BTreeSet::new();
+        for (key, content) in contents {
+            if self.visible.get(key).is_some_and(|shown| shown < content) {
+                keys.insert(*key);
+            }
+        }
+        keys
+    }
 }
 
 /// The observations from which the losses of a trial are computed.
@@ -104,19 +128,32 @@ pub struct Losses {
 /// The missing writes of one key, each with whether the clients left its region.
 type MissingWrites = BTreeMap<Write, bool>;
 
+/// An acknowledged write that another region did not show.
+struct Absence {
+    write: Write,
+    acknowledged: Nanos,
+    /// Whether the region may have received the write, and then a delayed one that replaced it.
+    may_be_replaced: bool,
+}
+
 /// Classifies every acknowledged write of the trial.
 pub fn losses(evidence: &Evidence<'_>) -> Losses {
     let by_key = writes_by_key(evidence.records);
     let mut result = Losses::default();
     let mut missing: BTreeMap<Key, MissingWrites> = BTreeMap::new();
+    let mut left_behind: BTreeSet<(Key, Write)> = BTreeSet::new();
     for exposure in evidence.exposures {
         let mut oldest = Nanos::MAX;
         let mut newest = exposure.began;
         for (key, calls) in &by_key {
-            for (write, acknowledged) in missing_writes(*key, calls, exposure) {
+            for absence in missing_writes(*key, calls, exposure) {
+                let Absence { write, acknowledged, may_be_replaced } = absence;
                 oldest = oldest.min(acknowledged);
                 newest = newest.max(acknowledged);
                 *missing.entry(*key).or_default().entry(write).or_default() |= exposure.failed_over;
+                if exposure.failed_over && !may_be_replaced {
+                    left_behind.insert((*key, write));
+                }
             }
         }
         if newest.checked_sub(oldest).is_some_and(|rpo| rpo >= result.rpo) {
@@ -128,8 +165,8 @@ pub fn losses(evidence: &Evidence<'_>) -> Losses {
         let missing = missing.remove(key).unwrap_or_default();
         result.missing += u64::try_from(missing.len()).unwrap_or(u64::MAX);
         if !evidence.listed.contains(key) {
-            let left_behind = missing.iter().filter(|(_, failed_over)| **failed_over);
-            result.unlisted.extend(left_behind.map(|(write, _)| (*key, *write)));
+            let writes = missing.keys().map(|write| (*key, *write));
+            result.unlisted.extend(writes.filter(|write| left_behind.contains(write)));
         }
         classify_key_writes(*key, calls, &missing, evidence, &mut result);
     }
@@ -190,21 +227,20 @@ fn classify_key_writes(
     result.lost.extend(lost.into_iter().map(|write| (key, write)));
 }
 
-/// The writes of one key that the other region did not show, with the times of their acknowledgement.
-fn missing_writes(
-    key: Key,
-    calls: &[&Record],
-    exposure: &ReplicationCheck,
-) -> BTreeMap<Write, Nanos> {
+/// The writes of one key that the other region did not show. A write appears once for each read that lacked it.
+fn missing_writes(key: Key, calls: &[&Record], exposure: &ReplicationCheck) -> Vec<Absence> {
     let covered: Vec<&Record> =
         calls.iter().copied().filter(|call| exposure.includes_write(call)).collect();
-    let mut missing = BTreeMap::new();
+    let mut missing = Vec::new();
     let mut not_shown = |content: Option<Write>, seen_from: Nanos| {
         // A write that began before the shown one completed may have been replaced by it.
         let visible = calls.iter().find(|call| content.is_some() && call.write() == content);
         for call in covered.iter().filter(|call| call.ended <= seen_from) {
-            if visible.is_none_or(|visible| visible.ended < call.started) {
-                missing.extend(call.write().map(|write| (write, call.ended)));
+            if let Some(write) = call.write()
+                && visible.is_none_or(|visible| visible.ended < call.started)
+            {
+                let may_be_replaced = visible.is_some_and(|shown| was_delayed(shown, call, calls));
+                missing.push(Absence { write, acknowledged: call.ended, may_be_replaced });
             }
         }
     };
@@ -223,6 +259,27 @@ fn missing_writes(
         not_shown(content, call.started);
     }
     missing
+}
+
+/// Whether `earlier` has an unknown outcome, and certainly had not taken effect in the region of `later` before that
+/// write did. The proof is the chain of old contents that leads from `later` back to the first write of the trial.
+fn was_delayed(earlier: &Record, later: &Record, calls: &[&Record]) -> bool {
+    if earlier.status != CallStatus::Unknown {
+        return false;
+    }
+    let mut seen = later.seen;
+    // The bound ends a cycle, which only a faulty cluster can report.
+    for _ in 0..calls.len() {
+        let ReportedContent::Content(content) = seen else { return false };
+        if content == earlier.write() {
+            return false;
+        }
+        match calls.iter().find(|call| call.write() == content) {
+            Some(previous) => seen = previous.seen,
+            None => return true,
+        }
+    }
+    false
 }
 
 /// The writes among the calls, by key, in order of their start.

@@ -380,6 +380,45 @@ fn an_old_value_that_was_never_stranded_may_not_win() {
     assert_eq!(losses.lost, vec![(HOT, write(1, 3))]);
 }
 
+/// A write of the hot key that times out after a second.
+fn timed_out(sequence: u32, at_ms: u64) -> Record {
+    let new = write(1, sequence);
+    put(HOT, new, at_ms, at_ms + 1_000, CallStatus::Unknown, ReportedContent::Unreported)
+}
+
+#[test]
+fn a_write_that_a_delayed_one_may_have_replaced_counts_but_need_not_be_listed() {
+    let records = [hot(1, 6_000, None), timed_out(2, 7_000), hot(3, 9_000, Some(1))];
+    let losses = check(&records, &[(HOT, Some(2))], &[(HOT, Some(2))], &[]);
+    assert_eq!((losses.missing, losses.rpo / MS), (1, 995));
+    assert!(losses.lost.is_empty() && losses.unlisted.is_empty(), "{losses:?}");
+}
+
+#[test]
+fn a_write_that_may_have_followed_an_unknown_one_must_be_listed() {
+    let unlisted =
+        |records: &[Record]| check(records, &[(HOT, Some(1))], &[(HOT, Some(1))], &[]).unlisted;
+    let direct = [timed_out(1, 5_000), hot(2, 7_000, Some(1)), hot(3, 9_000, Some(2))];
+    assert_eq!(unlisted(&direct), vec![(HOT, write(1, 2)), (HOT, write(1, 3))]);
+    let undecided = [timed_out(1, 5_000), timed_out(2, 7_000), hot(3, 9_000, Some(2))];
+    assert_eq!(unlisted(&undecided), vec![(HOT, write(1, 3))]);
+}
+
+#[test]
+fn a_key_with_an_older_write_is_looked_up_in_the_other_survivors() {
+    let records = [
+        hot(1, 8_000, None),
+        hot(2, 9_000, Some(1)),
+        cold(3, 9_100, CallStatus::Ok),
+        cold(4, 9_200, CallStatus::Ok),
+    ];
+    let exposure = failover(contents(&[(HOT, Some(1)), (key(3), Some(3)), (key(4), None)]));
+    assert_eq!(exposure.outdated_keys(&records), BTreeSet::from([HOT, key(4)]));
+    let ahead = contents(&[(HOT, Some(2)), (key(4), Some(4))]);
+    assert_eq!(exposure.keys_newer_in(&ahead), BTreeSet::from([HOT, key(4)]));
+    assert!(exposure.keys_newer_in(&exposure.visible).is_empty());
+}
+
 /// A trial in which the hot key was written with 1, and 2 was never answered.
 fn past() -> PastTrials {
     let unknown =
