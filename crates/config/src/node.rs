@@ -28,6 +28,8 @@ pub const SLOW_REQUEST_MS_DEFAULT: u64 = 100;
 /// The minimum of `request_memory_bytes`. Seven eighths of this amount hold the largest possible request, with memory
 /// to spare for others.
 pub const REQUEST_MEMORY_BYTES_MIN: usize = 64 << 20;
+/// The maximum of each memory setting.
+const MEMORY_SETTING_BYTES_MAX: u64 = 16 << 40;
 
 /// `node.toml` before validation.
 #[derive(Debug, Default, Deserialize)]
@@ -289,7 +291,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     }
     let mut bytes = |name: &str, field, minimum| {
         let bytes = validator.optional(name, field);
-        validator.check_range(name, bytes.unwrap_or(minimum), minimum..=u64::MAX);
+        validator.check_range(name, bytes.unwrap_or(minimum), minimum..=MEMORY_SETTING_BYTES_MAX);
         bytes
     };
     let engine_memory_bytes = bytes("engine_memory_bytes", raw.engine_memory_bytes, 4 << 20);

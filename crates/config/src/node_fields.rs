@@ -72,25 +72,25 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
     ),
     doc(
         "engine_memory_bytes",
-        "an integer from 4194304",
+        "an integer from 4194304 to 17592186044416 (16 TiB)",
         "a 64th of the machine's memory, 16 MiB to 256 MiB",
         "With `lsm`: memory for memtables.",
     ),
     doc(
         "engine_cache_bytes",
-        "an integer from 1048576",
+        "an integer from 1048576 to 17592186044416 (16 TiB)",
         "an eighth of the machine's memory, at most 4 GiB",
         "With `lsm`: memory for cached blocks and Bloom filters.",
     ),
     doc(
         "vector_cache_bytes",
-        "an integer from 1048576",
+        "an integer from 1048576 to 17592186044416 (16 TiB)",
         "an eighth of the machine's memory, at most 4 GiB",
         "Memory that speeds up vector searches. It is used only for indexes that are searched.",
     ),
     doc(
         "request_memory_bytes",
-        "an integer from 67108864",
+        "an integer from 67108864 to 17592186044416 (16 TiB)",
         "an eighth of the machine's memory, 64 MiB to 2 GiB",
         "Memory for requests in flight. When it is exhausted, the node sheds requests with `ThrottlingException`, large ones first.",
     ),
@@ -305,7 +305,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
     ),
     doc(
         "backup_memory_bytes",
-        "an integer from 67108864",
+        "an integer from 67108864 to 17592186044416 (16 TiB)",
         "an eighth of the memory, from 64 to 256 MiB",
         "Memory for restores, exports and archive compactions on this node. Reading a partition takes at least 64 MiB, and waits until that is available. Changes that do not fit are sorted in encrypted temporary files in `data_dir`.",
     ),

@@ -46,6 +46,17 @@ fn a_plain_file_has_defaults() {
 }
 
 #[test]
+fn memory_settings_have_an_upper_limit() {
+    let limit: u64 = 16 << 40;
+    for part in ["engine_memory", "engine_cache", "vector_cache", "request_memory", "backup_memory"]
+    {
+        node(&format!("{PLAIN}{part}_bytes = {limit}")).unwrap();
+        let error = node(&format!("{PLAIN}{part}_bytes = {}", limit + 1)).unwrap_err();
+        assert!(error.contains(&format!("to {limit} (16 TiB); found")), "{error}");
+    }
+}
+
+#[test]
 fn every_mistake_is_reported_at_once() {
     let text = PLAIN.replace("node_id = 1", "node_id = \"one\"").replace("8100\"", "\"")
         + "engine = \"rocksdb\"\nlisten_pear = \"127.0.0.1:1\"\npartitions = 0\nseeds = [\"a\"]\n";
