@@ -12,6 +12,7 @@ use crate::items::Key;
 use crate::shards::Shards;
 use crate::streams::may_trim_early;
 use anyhow::{Context, bail};
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{File, TryLockError};
@@ -171,7 +172,7 @@ impl StateDir {
 
     pub fn load(&self) -> anyhow::Result<Option<State>> {
         let file = self.0.join("state.json");
-        let loaded = match std::fs::read(&file) {
+        let loaded = match operator_file::read_bytes(&file, GENERATED_BYTES_MAX) {
             Ok(bytes) => State::decode(&bytes),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             Err(error) => Err(error.into()),
@@ -211,5 +212,16 @@ mod tests {
         assert_eq!((state.suspects.len(), state.indexes.pending_creations().len()), (1, 1));
         assert_eq!(state.encode(), sample.as_bytes());
         assert!(State::decode(sample.replacen(":2,", ":3,", 1).as_bytes()).is_err());
+    }
+
+    #[test]
+    fn an_oversized_state_is_not_read() {
+        let name = format!("meridian-oversized-state-{}", std::process::id());
+        let dir = StateDir::new(&std::env::temp_dir(), &name);
+        std::fs::create_dir_all(&dir.0).unwrap();
+        File::create(dir.0.join("state.json")).unwrap().set_len(GENERATED_BYTES_MAX + 1).unwrap();
+        let error = format!("{:#}", dir.load().map(drop).unwrap_err());
+        std::fs::remove_dir_all(&dir.0).unwrap();
+        assert!(error.ends_with("state.json: it is larger than the limit of 128 MiB"), "{error}");
     }
 }

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use meridian_admin::fault::FaultKind;
+use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
 use meridian_control::drills::lease::{Claims, ID_PREFIX, is_drill_id};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -163,7 +164,8 @@ impl Journal {
 
     fn open(path: &Path) -> anyhow::Result<Option<Journal>> {
         let Some(lock) = lock(path)? else { return Ok(None) };
-        let changes: Changes = serde_json::from_slice(&fs::read(path)?)?;
+        let bytes = operator_file::read_bytes(path, GENERATED_BYTES_MAX)?;
+        let changes: Changes = serde_json::from_slice(&bytes)?;
         ensure!(changes.format == FORMAT, "a newer version of Meridian wrote it");
         Ok(Some(Journal {
             changes: watch::Sender::new(changes),
@@ -277,5 +279,15 @@ mod tests {
             serde_json::from_str(include_str!("../../samples/journal-1.json")).unwrap();
         assert_eq!(changes.faults.len(), 5);
         assert_eq!(changes.regions["us-east-1"].expected[1], (2, "Lost".to_owned()));
+    }
+
+    #[test]
+    fn an_oversized_journal_is_not_read() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = File::create(folder.path().join(format!("{}.json", new_name()))).unwrap();
+        file.set_len(GENERATED_BYTES_MAX + 1).unwrap();
+        let opened = Journal::open_abandoned(folder.path()).remove(0);
+        let error = format!("{:#}", opened.map(drop).unwrap_err());
+        assert!(error.ends_with("it is larger than the limit of 128 MiB"), "{error}");
     }
 }
