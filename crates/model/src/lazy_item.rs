@@ -2,9 +2,9 @@
 //!
 //! Tested below, and by `wire`, which writes the same JSON for both forms.
 
-use meridian_base::codec::DecodeError;
+use meridian_base::codec::{DecodeError, Reader};
 
-use crate::codec::{decode_image, encode_item};
+use crate::codec::{decode_image, decode_item, encode_item};
 use crate::value::Item;
 
 /// An item that may still be encoded. Equality does not depend on the form.
@@ -16,6 +16,21 @@ pub enum LazyItem {
 }
 
 impl LazyItem {
+    /// The form for an item that waits. A decoded document needs about 15 times as much memory.
+    pub fn encoded(item: &Item) -> Self {
+        let mut image = Vec::with_capacity(256);
+        encode_item(item, &mut image);
+        LazyItem::Encoded(image)
+    }
+
+    /// Validates the next item, and keeps it encoded.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let before = reader.rest();
+        decode_item(reader)?;
+        let (image, _) = before.split_at(before.len() - reader.rest().len());
+        Ok(LazyItem::Encoded(image.to_vec()))
+    }
+
     pub fn into_item(self) -> Result<Item, DecodeError> {
         match self {
             LazyItem::Encoded(image) => decode_image(&image),

@@ -15,7 +15,6 @@ use crate::Coordinator;
 use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
 use meridian_api::memory::Reservation;
-use meridian_api::memory::items::compact;
 use meridian_api::transactions::transact::{CancelReason, TransactGetOutcome};
 use meridian_base::TableId;
 use meridian_base::boxed;
@@ -151,14 +150,11 @@ impl Coordinator {
         &self,
         response: ItemResponse,
     ) -> Result<(Vec<StampedItem>, Reservation), ItemError> {
-        let mut items = match response {
+        let items = match response {
             ItemResponse::Stamped(items) => items,
             other => return Err(other.unexpected_response_error()),
         };
-        let mut bytes = 0;
-        for item in &mut items {
-            bytes += compact(&mut item.found) + item.found.bytes;
-        }
+        let bytes: usize = items.iter().map(|item| item.found.bytes).sum();
         let reservation = self.node.options.request_memory.reserve_result(bytes);
         Ok((items, reservation.map_err(|_| ItemError::Overloaded)?))
     }

@@ -2,9 +2,7 @@
 //!
 //! Tested below.
 
-use super::SMALL_BYTES_MAX;
 use meridian_model::{AttributeValue, Item, LazyItem};
-use meridian_partition::GetOutcome;
 
 /// An item that is read exists once as it is stored, and about twice as JSON.
 const RESULT_COPIES: usize = 3;
@@ -51,33 +49,17 @@ pub fn lazy_overhead_bytes(item: &LazyItem) -> usize {
     }
 }
 
-/// Encodes a large decoded document, which must wait for other items. Returns the overhead that remains.
-pub fn compact(found: &mut GetOutcome) -> usize {
-    let Some(item) = &mut found.item else { return 0 };
-    let overhead = lazy_overhead_bytes(item);
-    if overhead <= SMALL_BYTES_MAX {
-        return overhead;
-    }
-    let mut image = Vec::with_capacity(found.bytes);
-    item.encode(&mut image);
-    *item = LazyItem::Encoded(image);
-    0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use meridian_model::item_bytes;
 
     #[test]
-    fn a_large_document_waits_in_its_encoded_form() {
+    fn only_a_decoded_document_has_overhead() {
         let line = AttributeValue::M(Item::from([("a".to_owned(), AttributeValue::Null)]));
         let item = Item::from([("lines".to_owned(), AttributeValue::L(vec![line; 1000]))]);
         let bytes = item_bytes(&item);
         assert!(overhead_bytes(&item) > 50 * bytes);
-        let mut found = GetOutcome { item: Some(LazyItem::Decoded(item.clone())), bytes };
-        assert_eq!(compact(&mut found), 0);
-        assert!(matches!(found.item, Some(LazyItem::Encoded(_))));
-        assert_eq!(found.item, Some(LazyItem::Decoded(item)));
+        assert_eq!(lazy_overhead_bytes(&LazyItem::encoded(&item)), 0);
     }
 }

@@ -25,7 +25,7 @@ use crate::items::expressions::{Parameters, reject_unused_placeholders};
 use crate::items::projection::Selection;
 use crate::items::reads;
 use crate::memory::Reservation;
-use crate::memory::items::{compact, result_bytes};
+use crate::memory::items::result_bytes;
 use crate::request::long_work;
 use crate::tables::table_lookup;
 use meridian_routing::fencing::Tokens;
@@ -227,10 +227,9 @@ impl<'r> Fetcher<'r> {
     }
 
     /// Reserves memory for an item as soon as it arrives, or drops the item.
-    fn keep(&self, mut found: GetOutcome) -> Result<GetOutcome, BackendError> {
-        let overhead_bytes = compact(&mut found);
+    fn keep(&self, found: GetOutcome) -> Result<GetOutcome, BackendError> {
         let mut kept = self.kept();
-        let bytes = result_bytes(found.bytes, overhead_bytes);
+        let bytes = result_bytes(found.bytes, 0);
         let total = kept.bytes + found.bytes;
         if total > BATCH_BYTES_MAX
             || (total > ITEM_BYTES_MAX && !self.backend.request_memory().leaves_headroom(bytes))

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesOrdered;
 use meridian_base::limits::BATCH_WRITE_ITEMS_MAX;
 use meridian_control::region::TableRecord;
-use meridian_model::{Item, Key, KeyError, LazyItem, encode_item};
+use meridian_model::{Item, Key, KeyError, LazyItem};
 use meridian_partition::{Action, Returns, Write, WriteOutcome};
 use meridian_wire::json::{Array, Object};
 use meridian_wire::{ApiError, Fields, Wording, write_item, write_lazy_item};
@@ -153,7 +153,7 @@ impl TableWrites {
             if writes.iter().any(|(existing, _)| *existing == key) {
                 return Err(duplicate_keys_error());
             }
-            writes.push((key, action.item().map(encoded)));
+            writes.push((key, action.item().map(LazyItem::encoded)));
             actions.push(action);
         }
         Ok(TableWrites { name, table, writes, actions })
@@ -175,12 +175,6 @@ impl TableWrites {
         // `join_all` would poll every write whenever one partition responds.
         writes.collect().await
     }
-}
-
-fn encoded(item: &Item) -> LazyItem {
-    let mut image = Vec::with_capacity(256);
-    encode_item(item, &mut image);
-    LazyItem::Encoded(image)
 }
 
 fn duplicate_keys_error() -> ApiError {

@@ -12,7 +12,6 @@ use crate::items::capacity::{Consumed, item_read_units};
 use crate::items::projection::decode_item;
 use crate::items::writes::write;
 use crate::memory::Reserved;
-use crate::memory::items::compact;
 use crate::request::long_work::{self, ResponseSize};
 use meridian_routing::fencing::Tokens;
 
@@ -50,10 +49,8 @@ async fn run_read(
     consistency: Consistency,
     fencing_tokens: Option<&Tokens>,
 ) -> Result<Outcome, RequestError> {
-    let mut found = backend.get(&read.table, read.key, consistency, fencing_tokens).await?;
+    let found = backend.get(&read.table, read.key, consistency, fencing_tokens).await?;
     let consumed = item_read_units(&read.table, &found, consistency).into();
-    // The reads of a batch wait together.
-    compact(&mut found);
     let is_match = |item: &Item| read.filter.as_ref().is_none_or(|filter| filter.matches(item));
     let size = ResponseSize::of(found.item.as_slice(), found.bytes);
     let encode = || {

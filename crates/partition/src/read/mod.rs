@@ -3,6 +3,7 @@
 //! # Invariants
 //!
 //! - A page reads one view.
+//! - Items are returned encoded, so that their memory is about their size.
 //! - As in DynamoDB, limits apply before the filter, so a page may be empty and still have a
 //!   continuation.
 //!
@@ -181,7 +182,9 @@ fn add_entry(
         }
         None => whole,
     };
-    keep_matching(page, steps, request, item);
+    if satisfies_filter(request, &item, steps) {
+        keep(page, request, || LazyItem::encoded(&item));
+    }
     Ok(end_if_full(page, steps.taken, request, entry))
 }
 
@@ -196,27 +199,26 @@ fn add_item(
     page.scanned = page.scanned.saturating_add(1);
     page.bytes = page.bytes.saturating_add(usize::try_from(state.bytes).unwrap_or(usize::MAX));
     let image = state.image.unwrap_or_default();
+    let mut is_match = true;
     if request.filter.is_some() || !request.vectors.is_empty() {
         let item = decode_image(&image).map_err(PartitionError::corrupt("item"))?;
         page.vector_adjustment += request.vectors.capacity_adjustment(&item);
-        keep_matching(page, steps, request, item);
-    } else {
-        keep(page, request, LazyItem::Encoded(image.into()));
+        is_match = satisfies_filter(request, &item, steps);
+    }
+    if is_match {
+        keep(page, request, || LazyItem::Encoded(image.into()));
     }
     Ok(end_if_full(page, steps.taken, request, key))
 }
 
-/// Adds an item to the page if it satisfies the filter.
-fn keep_matching(page: &mut Page, steps: &mut Steps, request: &PageRequest, item: Item) {
-    if request.filter.as_ref().is_none_or(|filter| filter.matches_counting(&item, steps)) {
-        keep(page, request, LazyItem::Decoded(item));
-    }
+fn satisfies_filter(request: &PageRequest, item: &Item, steps: &mut Steps) -> bool {
+    request.filter.as_ref().is_none_or(|filter| filter.matches_counting(item, steps))
 }
 
-fn keep(page: &mut Page, request: &PageRequest, item: LazyItem) {
+fn keep(page: &mut Page, request: &PageRequest, item: impl FnOnce() -> LazyItem) {
     page.count = page.count.saturating_add(1);
     if !request.count_only {
-        page.items.push(item);
+        page.items.push(item());
     }
 }
 

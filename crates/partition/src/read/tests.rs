@@ -69,6 +69,19 @@ fn limits_hold_before_the_filter() {
 }
 
 #[test]
+fn filtered_and_forwarded_items_stay_encoded() {
+    let filter = Some(condition("v = :v", &[(":v", text("odd"))]));
+    let page = read(&leader(2), &PageRequest { filter, ..whole() });
+    assert!(matches!(page.items[..], [LazyItem::Encoded(_)]));
+    let forwarded = Page::decode(&page.encode()).unwrap();
+    assert!(matches!(forwarded.items[..], [LazyItem::Encoded(_)]));
+    assert_eq!(forwarded, page);
+    let found = GetOutcome { item: page.items.first().cloned(), bytes: 1 };
+    let forwarded = GetOutcome::decode(&found.encode()).unwrap();
+    assert!(matches!(forwarded.item, Some(LazyItem::Encoded(_))));
+}
+
+#[test]
 fn a_page_ends_early_if_its_filter_is_expensive() {
     let leader = leader(200);
     let filter = Some(condition("contains(:v, v)", &[(":v", text(&"x".repeat(2_000_000)))]));

@@ -282,7 +282,7 @@ impl GetOutcome {
     /// Decodes the result of [`GetOutcome::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = open_reader(bytes)?;
-        let item = read_item(&mut reader)?.map(LazyItem::Decoded);
+        let item = if read_flag(&mut reader)? { Some(LazyItem::read(&mut reader)?) } else { None };
         let outcome = GetOutcome { item, bytes: read_size(&mut reader)? };
         reader.end()?;
         Ok(outcome)
@@ -359,7 +359,7 @@ impl Page {
         let mut reader = open_reader(bytes)?;
         let mut page = Page::default();
         for _ in 0..reader.length_prefix()? {
-            page.items.push(LazyItem::Decoded(decode_item(&mut reader)?));
+            page.items.push(LazyItem::read(&mut reader)?);
         }
         page.scanned = read_u32(reader.varint()?)?;
         page.count = read_u32(reader.varint()?)?;

@@ -317,8 +317,7 @@ fn put_stamped(out: &mut Vec<u8>, stamped: &StampedItem) {
 }
 
 fn get_stamped(reader: &mut Reader<'_>) -> Result<StampedItem, DecodeError> {
-    let mut found = GetOutcome::decode(reader.bytes()?)?;
-    meridian_api::memory::items::compact(&mut found);
+    let found = GetOutcome::decode(reader.bytes()?)?;
     let held = reader.u8()? == 1;
     let stamp = match reader.u8()? {
         stamp_tag::VERSION => Stamp::Version(reader.version()?),
