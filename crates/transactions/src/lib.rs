@@ -43,6 +43,7 @@ use meridian_partition::{Action, Done, Write};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
 use meridian_replica::items::Rerouting;
+use meridian_replica::items::allowance::allowance_ms;
 use meridian_replica::messages::items::{ItemRequest, ItemResponse};
 use meridian_replica::refused::ItemError;
 use meridian_routing::fencing::Tokens;
@@ -215,10 +216,12 @@ impl Coordinator {
             }
         }
         let token = claim.map(|claim| claim.token.clone());
-        let began_ms = self.node.options.clock.now_ms();
+        // Participants and recovery measure their timeouts from this time, so it includes the allowance.
+        let began_ms = self.node.options.clock.now_ms() + allowance_ms(count);
+        let allowance = Duration::from_millis(allowance_ms(count));
         let head = TransactRef { id: random_id(), home, began_ms };
         let records_token = self.node.feature_level().allows(Feature::TokenRecords);
-        let deadline = rt::now() + scope.timeouts.total();
+        let deadline = rt::now() + scope.timeouts.total() + allowance;
         let transaction = Transaction {
             node: &self.node,
             scope,
@@ -227,6 +230,7 @@ impl Coordinator {
             head,
             count,
             records_token,
+            allowance,
             deadline,
         };
         if parts.len() == 1 {
@@ -252,6 +256,8 @@ struct Transaction<'n> {
     count: usize,
     /// Whether the feature level allows token records.
     records_token: bool,
+    /// The additional time for preparing many actions.
+    allowance: Duration,
     deadline: rt::Instant,
 }
 
@@ -409,7 +415,8 @@ impl Transaction<'_> {
                 (None, None) => Transact::Prepare(self.head, writes),
             };
             let sent = self.send_first_step(participant, step);
-            let response = match rt::timeout(self.scope.timeouts.prepare(), sent).await {
+            let timeout = self.scope.timeouts.prepare() + self.allowance;
+            let response = match rt::timeout(timeout, sent).await {
                 Ok(Ok(TransactResponse::Aborted)) => Err(ItemError::Moved),
                 Ok(response) => response,
                 Err(_) => Err(ItemError::Unavailable),

@@ -19,15 +19,17 @@ use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
 use meridian_partition::layout;
 use meridian_partition::transact::{
-    Decision, Participant, Transact, TransactRef, TransactResponse, Unfinished,
+    Decision, Participant, Transact, TransactId, TransactRef, TransactResponse, Unfinished,
 };
 use meridian_replica::context::NodeContext;
+use meridian_replica::items::allowance::ALLOWANCE_MAX;
 use meridian_replica::messages::items::ItemRequest;
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::refused::ItemError;
 use meridian_replica::tasks::leader_tasks::{LeaderTask, NextTick};
 use meridian_runtime as rt;
 use meridian_storage::{Control, Range};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +46,7 @@ const COORDINATOR_TIMEOUT_MS: u64 = 3_500;
 /// `COORDINATOR_TIMEOUT_MS`, because recovery can no longer change the outcome.
 const COMMITTED_TIMEOUT_MS: u64 = 1_500;
 /// How long after a step the partition is scanned for work that the coordinator left unfinished.
-/// This exceeds every coordinator timeout.
+/// The scans continue for as long as a transaction is unfinished.
 const SCAN_PERIOD: Duration = Duration::from_secs(6);
 /// Interval between searches for decisions to forget.
 const FORGET_INTERVAL: Duration = Duration::from_secs(10);
@@ -69,6 +71,8 @@ pub struct Recovery {
     has_new_steps: bool,
     token_expiry: TokenExpiry,
     token_records: Remaining,
+    /// When this task first saw each transaction that has intents here.
+    held_since: BTreeMap<TransactId, rt::Instant>,
 }
 
 impl Recovery {
@@ -85,6 +89,7 @@ impl Recovery {
             has_new_steps: false,
             token_expiry: TokenExpiry::default(),
             token_records: Remaining::Unexpired,
+            held_since: BTreeMap::new(),
         }
     }
 
@@ -92,6 +97,38 @@ impl Recovery {
         let Some(strong) = &self.hosted.strong else { return COORDINATOR_TIMEOUT_MS };
         let timeout = strong.abandoned_after(&self.node.control.global_state());
         u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Whether a node that may have coordinated a transaction here has recently been silent for `timeout`.
+    fn has_lost_node(&self, timeout: Duration) -> bool {
+        let global = self.node.control.global_state();
+        let catalog = self.node.catalog();
+        let recently = timeout..timeout.saturating_add(ALLOWANCE_MAX);
+        global.nodes().keys().any(|id| {
+            let may_coordinate = self.hosted.strong.is_some() || catalog.node(*id).is_some();
+            may_coordinate
+                && *id != self.node.id()
+                && self.node.peers.link(*id).silent.is_some_and(|it| recently.contains(&it))
+        })
+    }
+
+    /// Selects the transactions whose coordinators have run out of time. An intent does not name its coordinator, so the
+    /// loss of any node ends the allowance that a start time includes.
+    fn overdue(&mut self, held: &[TransactRef], now_ms: u64, timeout_ms: u64) -> Vec<TransactRef> {
+        let timeout = Duration::from_millis(timeout_ms);
+        let before_ms = now_ms.saturating_sub(timeout_ms);
+        let known = std::mem::take(&mut self.held_since);
+        let mut overdue = Vec::new();
+        for transaction in held {
+            let since = known.get(&transaction.id).copied().unwrap_or_else(rt::now);
+            self.held_since.insert(transaction.id, since);
+            if transaction.began_ms < before_ms
+                || (since.elapsed() > timeout && self.has_lost_node(timeout))
+            {
+                overdue.push(*transaction);
+            }
+        }
+        overdue
     }
 
     /// Completes overdue transactions and removes expired records. Returns whether any transaction was unfinished.
@@ -107,14 +144,13 @@ impl Recovery {
         let committed_timeout_ms = COMMITTED_TIMEOUT_MS.min(timeout_ms);
         let before =
             if is_closing { u64::MAX } else { now_ms.saturating_sub(committed_timeout_ms) };
+        let overdue = self.overdue(&abandoned.held, now_ms, timeout_ms);
         let mut attempts = Vec::new();
         for unfinished in abandoned.unfinished.iter().filter(|one| one.at_ms < before) {
             attempts.push(self.finish(unfinished).boxed());
         }
-        let before = now_ms.saturating_sub(timeout_ms);
-        for transaction in abandoned.held.iter().filter(|transaction| transaction.began_ms < before)
-        {
-            attempts.push(self.resolve_intents(*transaction).boxed());
+        for transaction in overdue {
+            attempts.push(self.resolve_intents(transaction).boxed());
         }
         // An intent holds back the closed timestamp, so an unreachable partition must not delay other transactions.
         join_all(attempts).await.into_iter().collect::<Result<(), RecoveryError>>()?;

@@ -4,12 +4,13 @@
 //!
 //! - A write is retried only if it was certainly not applied: it was never sent, was rejected
 //!   before it entered a log, or was fenced. Every other failure is `Unknown`.
-//! - A request ends within [`REQUEST_TIMEOUT`].
+//! - A request ends within [`REQUEST_TIMEOUT`], plus the [`allowance`] of its transaction.
 //! - An eventually consistent read reflects earlier writes through the same node, unless the local
 //!   replica keeps lagging.
 //! - No request waits for a control group, because the catalog is a local replica. The exception is the first one
 //!   with fencing tokens in a leader's term, whose wait is bounded.
 
+pub mod allowance;
 mod backfill;
 mod forward;
 mod job_fences;
@@ -276,7 +277,17 @@ impl Items {
             .latency
             .scale(CALL_TIMEOUT, |peer| peer == target && !request.is_retryable());
         let timeout = extended.min(REQUEST_TIMEOUT.saturating_sub(waited)).max(CALL_TIMEOUT);
-        match self.call_with(target, payload, tokens, timeout).await {
+        let extra = allowance::remaining(request, self.clock.now_ms());
+        let call = self.call_with(target, payload, tokens, timeout + extra);
+        let response = if extra.is_zero() {
+            call.await
+        } else {
+            let is_responsive =
+                || self.peers.link(target).silent.is_some_and(|silent| silent < CALL_TIMEOUT);
+            let response = Box::pin(allowance::while_responsive(timeout, is_responsive, call));
+            response.await.unwrap_or(Err(CallError::Unknown))
+        };
+        match response {
             Ok(bytes) => match decode(request, &bytes).await {
                 Ok(DecodedResponse { position, response }) => {
                     if !request.is_retryable() {

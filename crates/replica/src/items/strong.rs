@@ -9,7 +9,7 @@
 //!
 //! Tested by `cluster_tests/strong` of `meridian-node`.
 
-use super::{CALL_TIMEOUT, Items, run_on_replica};
+use super::{CALL_TIMEOUT, Items, allowance, run_on_replica};
 use crate::admission::Class;
 use crate::messages::items::{
     Destination, ItemRequest, ItemResponse, decode_response, encode_request, put_bytes_of,
@@ -191,9 +191,10 @@ impl Items {
         };
         let tokens =
             tokens.and_then(Tokens::job_token).map(|token| Tokens::default().with_job(token));
-        let call =
-            self.call(leader, message, tokens.as_ref(), CALL_TIMEOUT + 2 * strong.round_trip);
-        match strong.run_unless(|| !strong.is_responsive(leader), call).await {
+        let extra = allowance::remaining(request, self.clock.now_ms());
+        let timeout = CALL_TIMEOUT + 2 * strong.round_trip + extra;
+        let call = self.call(leader, message, tokens.as_ref(), timeout);
+        match strong.run_longer_unless(extra, || !strong.is_responsive(leader), call).await {
             Some(Ok(bytes)) => {
                 let decoded = decode_response(&bytes).map_err(|_| Refused::Unknown)?;
                 self.note_written(id, decoded.position);
@@ -240,9 +241,9 @@ impl Items {
             return (self.note_token(hosted, used).await.map(ItemResponse::Token), Position(0));
         }
         let guard = Some(Guard { job: tokens.and_then(Tokens::job_token), ..Guard::default() });
-        let written = strong
-            .run_unless(|| !strong.reaches_quorum(), run_on_replica(hosted, request, guard))
-            .await;
+        let extra = allowance::remaining(request, self.clock.now_ms());
+        let write = run_on_replica(hosted, request, guard);
+        let written = strong.run_longer_unless(extra, || !strong.reaches_quorum(), write).await;
         if let Some(Ok(response)) = &written {
             for (write, done) in writes_of(request).iter().zip(results_of(response)) {
                 if is_update(write) {

@@ -137,7 +137,17 @@ impl StrongReplica {
         cannot_succeed: impl Fn() -> bool,
         operation: impl Future<Output = T>,
     ) -> Option<T> {
-        let deadline = rt::now() + TIMEOUT + 2 * self.round_trip;
+        self.run_longer_unless(Duration::ZERO, cannot_succeed, operation).await
+    }
+
+    /// As [`StrongReplica::run_unless`], with a timeout that is longer by `extra`.
+    pub async fn run_longer_unless<T>(
+        &self,
+        extra: Duration,
+        cannot_succeed: impl Fn() -> bool,
+        operation: impl Future<Output = T>,
+    ) -> Option<T> {
+        let deadline = rt::now() + TIMEOUT + 2 * self.round_trip + extra;
         let mut operation = std::pin::pin!(operation);
         loop {
             match rt::timeout(POLL_INTERVAL, &mut operation).await {

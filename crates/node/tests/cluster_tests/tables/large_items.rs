@@ -3,19 +3,22 @@
 use crate::cluster_tests::harness::testing::{Cluster, answered, strong_get};
 use crate::cluster_tests::tables::streams::turn_on;
 use crate::cluster_tests::tables::transact::single_partition;
+use futures_util::FutureExt;
 use meridian_api::backend::Backend;
 use meridian_api::transactions::transact::{CancelReason, TransactWrite, TransactWriteOutcome};
 use meridian_base::{
-    Cause, Change, Hlc, Incarnation, Origin, PartitionId, Position, RegionId, Version,
+    Cause, Change, GroupId, Hlc, Incarnation, Origin, PartitionId, Position, RegionId, Version,
     VersionVector,
 };
 use meridian_expression::{Condition, ExpressionKind, Placeholders, Update};
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::{Action, ReadLimits, ReplicatedOutcome, Returns, Write, read_changes};
 use meridian_replica::partitions::hosting::HostedPartition;
+use meridian_runtime as rt;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// With their old images, they exceed what a transaction can write in one command.
 const ITEMS: usize = 14;
@@ -38,8 +41,8 @@ async fn log_old_images(cluster: &Cluster, hosted: &HostedPartition) -> Position
     hosted.replica.header().position
 }
 
-/// Sets an attribute in every item. The last item has the condition.
-async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome {
+/// Actions that set an attribute in `count` items. The last large item has the condition.
+fn updates(cluster: &Cluster, count: usize, condition: &str) -> Vec<TransactWrite> {
     let node = cluster.node(1);
     let values = BTreeMap::from([(":x".to_owned(), AttributeValue::Bool(true))]);
     let mut placeholders = Placeholders::new(None, Some(values)).unwrap();
@@ -54,8 +57,14 @@ async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome 
             returns: Returns::default(),
         },
     };
-    let mut writes: Vec<TransactWrite> = (0..ITEMS).map(action).collect();
+    let mut writes: Vec<TransactWrite> = (0..count).map(action).collect();
     writes[ITEMS - 1].write.condition = Some(condition.unwrap());
+    writes
+}
+
+async fn update_all(cluster: &Cluster, condition: &str) -> TransactWriteOutcome {
+    let node = cluster.node(1);
+    let writes = updates(cluster, ITEMS, condition);
     // On a busy machine, an attempt can time out, and its intents then cancel the next one.
     answered(async || match node.transact_write(writes.clone(), None, None).await {
         Ok(TransactWriteOutcome::Cancelled(reasons))
@@ -89,6 +98,32 @@ async fn a_transaction_on_large_items_takes_several_commands_and_stays_atomic() 
     assert!(records[0].transacted_ms.is_some(), "the transaction took one command");
     assert!(records.iter().all(|record| record.transacted_ms == records[0].transacted_ms));
     cluster.stop().await;
+}
+
+/// Runs one attempt at a transaction of 100 actions, which waits at the selected points beyond every ordinary timeout.
+async fn commit_slowly(is_slow: fn(rt::Point<'_>) -> bool) {
+    let dir = tempfile::tempdir().unwrap();
+    let (cluster, hosted) = large_items(dir.path()).await;
+    log_old_images(&cluster, &hosted).await;
+    let writes = updates(&cluster, 100, "attribute_exists(v)");
+    let resume_at = rt::now() + Duration::from_secs(6);
+    rt::set_interceptor(Box::new(move |point| {
+        is_slow(point).then(|| async move { rt::sleep_until(resume_at).await }.boxed())
+    }));
+    let outcome = cluster.node(1).transact_write(writes, None, None).await;
+    assert!(matches!(outcome, Ok(TransactWriteOutcome::Done(_))), "{outcome:?}");
+    assert!(rt::now() >= resume_at, "the transaction was not delayed");
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_slow_prepare_of_many_actions_completes() {
+    commit_slowly(|point| matches!(point, rt::Point::Apply(GroupId::Partition(_)))).await;
+}
+
+#[tokio::test]
+async fn recovery_leaves_a_slow_transaction_of_many_actions_to_its_coordinator() {
+    commit_slowly(|point| matches!(point, rt::Point::Progress("transaction prepared"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
