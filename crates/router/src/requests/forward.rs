@@ -15,7 +15,7 @@ pub(crate) mod resend;
 
 pub(crate) use journey::Journey;
 
-use super::reads::{is_eventual_read, is_read};
+use super::reads::{is_eventual_read, is_read, is_select};
 use super::{regional, table_routes};
 use crate::nodes::node::Node;
 use crate::steering::handover;
@@ -131,9 +131,12 @@ impl<'r> PendingRequest<'r> {
         reserve_body: &'r ReserveBody,
     ) -> Self {
         let target = target(head);
-        let is_read = head.method != Method::POST || protocol == Protocol::Sts || is_read(target);
-        let access = if is_read { Access::Read } else { Access::Write };
         let operation = Operation::from_target(target);
+        let is_read = head.method != Method::POST
+            || protocol == Protocol::Sts
+            || is_read(target)
+            || operation.is_some_and(|operation| is_select(operation, body));
+        let access = if is_read { Access::Read } else { Access::Write };
         let leader_request = operation.and_then(|operation| LeaderRequest::of(operation, body));
         match leader_request {
             Some(_) => head.headers.insert(LEADER.clone(), HeaderValue::from_static("?")),
