@@ -13,6 +13,7 @@ use crate::throughput::throughput_limits::ThroughputLimits;
 use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, Consistency};
 use meridian_api::items::capacity::{Consumed, item_read_units};
+use meridian_api::memory::SMALL_BYTES_MAX;
 use meridian_api::timing;
 use meridian_api::transactions::transact::{
     CancelReason, TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
@@ -375,6 +376,16 @@ impl ItemAccess {
                 .await
                 .map_err(overloaded_error)?;
             let outcome = self.transactions.coordinate(writes, token, fencing_tokens).await?;
+            if let TransactWriteOutcome::Cancelled(reasons) = &outcome {
+                // A cancelled transaction has had no effect, so it may still be throttled. The caller encodes the items
+                // without waiting, so the reservation need not be kept.
+                let bytes = returned_items::cancellation_bytes(reasons);
+                if bytes > SMALL_BYTES_MAX
+                    && self.node.options.request_memory.reserve_result(bytes).is_err()
+                {
+                    return Err(BackendError::Overloaded);
+                }
+            }
             // As in DynamoDB, both phases consume capacity.
             let used = match &outcome {
                 TransactWriteOutcome::Done(done) => {

@@ -8,10 +8,10 @@
 //! Source: the public service model for names and message members, the developer guide's
 //! "Error handling" page for faults and retries. Tested below and by the golden transcripts.
 
-use meridian_model::Item;
+use meridian_model::{Item, LazyItem};
 
 use crate::json::{Array, Object};
-use crate::value::write_item;
+use crate::value::{write_item, write_lazy_item};
 
 /// An error response.
 #[derive(Debug, Clone, PartialEq)]
@@ -124,7 +124,7 @@ pub struct CancellationReason {
     /// The message, which is absent for the code `None`.
     pub message: Option<String>,
     /// The item, if the caller requested it.
-    pub item: Option<Item>,
+    pub item: Option<LazyItem>,
 }
 
 /// Which limit of throughput was reached.
@@ -399,7 +399,7 @@ impl CancellationReason {
     fn write(&self, out: &mut Vec<u8>) {
         let mut object = Object::open(out);
         if let Some(item) = &self.item {
-            write_item(object.key("Item"), item);
+            write_lazy_item(object.key("Item"), item).expect("this process encoded the item");
         }
         object.text("Code", self.code);
         if let Some(message) = &self.message {
@@ -447,7 +447,7 @@ mod tests {
         let failed = CancellationReason {
             code: "ConditionalCheckFailed",
             message: Some("The conditional request failed".into()),
-            item: Some(item),
+            item: Some(LazyItem::encoded(&item)),
         };
         let none = CancellationReason { code: "None", message: None, item: None };
         check(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_control::region::TableRecord;
-use meridian_model::Item;
+use meridian_model::LazyItem;
 use meridian_partition::{Done, GetOutcome, Refusal, Write};
 
 use crate::backend::Exceeded;
@@ -28,7 +28,7 @@ pub struct TransactToken {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CancelReason {
     /// The condition failed. Contains the item if it was requested and exists.
-    ConditionFailed(Option<Item>),
+    ConditionFailed(Option<LazyItem>),
     /// Evaluation found a client error.
     Refused(Refusal),
     /// Another transaction has an intent on the item.

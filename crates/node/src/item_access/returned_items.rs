@@ -7,9 +7,10 @@
 
 use meridian_api::memory::SMALL_BYTES_MAX;
 use meridian_api::memory::items::{overhead_bytes, result_bytes};
+use meridian_api::transactions::transact::CancelReason;
 use meridian_base::TableId;
 use meridian_base::limits::TABLES_MAX;
-use meridian_model::{Item, item_bytes};
+use meridian_model::{Item, LazyItem, item_bytes};
 use meridian_partition::WriteOutcome;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -50,6 +51,19 @@ impl ReturnedItems {
     fn predictions(&self) -> MutexGuard<'_, BTreeMap<TableId, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The memory that the response to a cancelled transaction needs for the items of its failed conditions.
+pub(super) fn cancellation_bytes(reasons: &[Option<CancelReason>]) -> usize {
+    let mut bytes = 0;
+    for reason in reasons {
+        let Some(CancelReason::ConditionFailed(Some(item))) = reason else { continue };
+        bytes += match item {
+            LazyItem::Encoded(image) => result_bytes(image.len(), 0),
+            LazyItem::Decoded(item) => memory_bytes(item),
+        };
+    }
+    bytes
 }
 
 fn memory_bytes(item: &Item) -> usize {

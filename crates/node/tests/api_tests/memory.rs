@@ -4,7 +4,7 @@ use super::{Served, ask, make_table, told};
 use meridian_api::memory::Reservation;
 use meridian_api::{Backend, Consistency};
 use meridian_base::limits::BATCH_BYTES_MAX;
-use meridian_model::{AttributeValue, Key};
+use meridian_model::{AttributeValue, Key, LazyItem};
 use meridian_partition::Get;
 use meridian_replica::messages::items::{
     Destination, ItemRequest, decode_response, encode_request,
@@ -104,6 +104,21 @@ async fn a_write_that_returns_a_large_item_is_throttled_before_it_is_applied() {
     drop(taken);
     let response = told(&served, Operation::UpdateItem, &update.to_string()).await;
     assert_eq!(response["Attributes"]["n"]["N"], "2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_items_of_a_cancelled_transaction_stay_encoded_and_need_memory() {
+    let served = Served::start(1).await;
+    fill(&served, "large", 1, LARGE_BYTES).await;
+    let request = json!({"TransactItems": [{"ConditionCheck": {
+        "TableName": "large", "Key": key(0), "ConditionExpression": "attribute_not_exists(a)",
+        "ReturnValuesOnConditionCheckFailure": "ALL_OLD",
+    }}]});
+    let response = ask(&served, Operation::TransactWriteItems, &request.to_string()).await;
+    let Err(ApiError::TransactionCanceled(reasons)) = response else { panic!("not cancelled") };
+    assert!(matches!(reasons[0].item, Some(LazyItem::Encoded(_))));
+    let _taken = take_memory(&served, 0);
+    assert!(is_throttled(&served, Operation::TransactWriteItems, &request).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

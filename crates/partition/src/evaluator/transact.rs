@@ -22,6 +22,7 @@ use crate::transact::{
     Token, Transact, TransactId, TransactRef, TransactResponse, Unfinished,
 };
 use meridian_base::Sequence;
+use meridian_model::LazyItem;
 use meridian_storage::Control;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -346,7 +347,7 @@ impl Evaluator {
                         None
                     }
                     Err(WriteOutcome::ConditionFailed { old, .. }) => {
-                        Some(CancellationCause::ConditionFailed(old))
+                        Some(CancellationCause::ConditionFailed(old.as_ref().map(LazyItem::encoded)))
                     }
                     Err(WriteOutcome::Refused(refusal)) => {
                         Some(CancellationCause::Refused(refusal))

@@ -29,7 +29,7 @@ pub use placement::Placement;
 use crate::record::Image;
 use crate::request::{Done, Refusal, Write};
 use meridian_base::{Hlc, PartitionId, Position, TableId, Version};
-use meridian_model::Item;
+use meridian_model::LazyItem;
 
 /// How long after its start a transaction can be committed. It exceeds the deadline of every request.
 pub const COMMIT_MS_MAX: u64 = 30_000;
@@ -54,7 +54,7 @@ pub struct TransactRef {
     pub id: TransactId,
     /// The partition that records the decision.
     pub home: Participant,
-    /// When it began, ms since the epoch by its coordinator's clock.
+    /// When it began, plus the allowance for many actions, in ms since the epoch by its coordinator's clock.
     pub began_ms: u64,
 }
 
@@ -173,7 +173,7 @@ impl Transact {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CancellationCause {
     /// The item does not satisfy the condition. It is included if it was requested and exists.
-    ConditionFailed(Option<Item>),
+    ConditionFailed(Option<LazyItem>),
     /// The action is invalid.
     Refused(Refusal),
     /// Another transaction holds its item.

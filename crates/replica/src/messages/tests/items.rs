@@ -368,7 +368,7 @@ fn write_outcomes() -> Vec<WriteOutcome> {
 
 fn blames() -> [CancellationCause; 3] {
     [
-        CancellationCause::ConditionFailed(Some(item("a"))),
+        CancellationCause::ConditionFailed(Some(LazyItem::encoded(&item("a")))),
         CancellationCause::Refused(Refusal::ItemTooLarge),
         CancellationCause::Conflict,
     ]
