@@ -301,10 +301,20 @@ impl Evaluator {
         writes: &[Write],
         now_ms: u64,
     ) -> Result<Option<TransactResponse>, PartitionError> {
-        match self.response_for_committed_token(token)? {
-            Some(earlier) => Ok(Some(earlier)),
-            None => self.recorded_attempt(token, writes, now_ms),
+        if let Some(earlier) = self.response_for_committed_token(token)? {
+            return Ok(Some(earlier));
         }
+        if let Some(earlier) = self.recorded_attempt(token, writes, now_ms)? {
+            return Ok(Some(earlier));
+        }
+        // The coordinator of an attempt that holds these items may still commit it.
+        let is_in_progress = writes.iter().any(|write| self.is_held_with(token, write));
+        Ok(is_in_progress.then_some(TransactResponse::EarlierAttempt { has_all_writes: false }))
+    }
+
+    fn is_held_with(&self, token: &Token, write: &Write) -> bool {
+        let intent = self.transactions.intents.get(write.key.encode().as_bytes());
+        intent.is_some_and(|intent| intent.token.as_ref() == Some(token))
     }
 
     pub(super) fn push_decision(&mut self, id: TransactId, decision: Decision) -> Sequence {

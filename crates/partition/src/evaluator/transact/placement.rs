@@ -70,22 +70,12 @@ impl Evaluator {
         if self.marks.placement != placement {
             return Ok(self.read_only_response(TransactResponse::Aborted));
         }
-        if let Some(token) = token {
-            if let Some(earlier) = self.earlier_attempt(token, writes, now_ms)? {
-                return Ok(self.read_only_response(earlier));
-            }
-            // The coordinator of that attempt may be in another region, and may still commit it.
-            if writes.iter().any(|write| self.is_held_with(token, write)) {
-                let in_progress = TransactResponse::EarlierAttempt { has_all_writes: false };
-                return Ok(self.read_only_response(in_progress));
-            }
+        if let Some(token) = token
+            && let Some(earlier) = self.earlier_attempt(token, writes, now_ms)?
+        {
+            return Ok(self.read_only_response(earlier));
         }
         self.prepare(transaction, token, writes, now_ms)
-    }
-
-    fn is_held_with(&self, token: &Token, write: &Write) -> bool {
-        let intent = self.transactions.intents.get(write.key.encode().as_bytes());
-        intent.is_some_and(|intent| intent.token.as_ref() == Some(token))
     }
 
     /// The decisions that follow `after`, once none of them can change any more.

@@ -67,6 +67,20 @@ fn a_retry_that_meets_the_intents_of_its_token_is_not_cancelled() {
 }
 
 #[test]
+fn a_regional_retry_that_meets_the_intents_of_its_token_is_not_cancelled() {
+    let mut leader = Leader::new(1);
+    let own = || token("t", 7).unwrap();
+    let prepare_as = |id| Transact::PrepareRecorded(head(id), own(), vec![put(1, "a")]);
+    assert!(matches!(step(&mut leader, prepare_as(1)), Prepared(..)));
+    let in_progress = TransactResponse::EarlierAttempt { has_all_writes: false };
+    assert_eq!(step(&mut leader, prepare_as(2)), in_progress);
+    let single = Transact::SingleRecorded(head(3), own(), vec![put(1, "a")]);
+    assert_eq!(step(&mut leader, single), in_progress);
+    resolve(&mut leader, 1, None);
+    assert!(matches!(step(&mut leader, prepare_as(4)), Prepared(..)));
+}
+
+#[test]
 fn a_child_inherits_the_placement_and_recognizes_the_copied_tokens() {
     let mut parent = Leader::new(1);
     let writes = || Vec::from_iter((0..4).map(|n| put(n, "v")));
