@@ -145,7 +145,7 @@ pub async fn run(
         .page(table, source.global_name(), request, read.consistency, fencing_tokens)
         .await?;
     let last = last_key(source, &page)?;
-    let size = ResponseSize::of(&page.items, page.bytes);
+    let size = ResponseSize::of(&page.items, page.read_bytes());
     let response = long_work::encode_page(backend, size, || {
         let mut out = Vec::with_capacity(256);
         let mut response = Object::open(&mut out);

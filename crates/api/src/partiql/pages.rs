@@ -83,8 +83,8 @@ pub async fn run_pages(
         found.consumed.add(reads::consumed_capacity(source, &page, start.consistency));
         let last = reads::last_key(source, &page)?;
         limit = limit.map(|limit| limit.saturating_sub(page.scanned));
-        bytes_max = bytes_max.saturating_sub(page.bytes);
-        found.bytes += page.bytes;
+        bytes_max = bytes_max.saturating_sub(page.read_bytes()).max(1);
+        found.bytes += page.read_bytes();
         found.items.extend(page.items);
         if let (Some(key), Some(last)) = (page.resume, last) {
             let cursor = Cursor { range: number, key };

@@ -356,9 +356,9 @@ impl Evaluator {
                         evaluated.push((key, evaluation));
                         None
                     }
-                    Err(WriteOutcome::ConditionFailed { old, .. }) => {
-                        Some(CancellationCause::ConditionFailed(old.as_ref().map(LazyItem::encoded)))
-                    }
+                    Err(WriteOutcome::ConditionFailed { old, .. }) => Some(
+                        CancellationCause::ConditionFailed(old.as_ref().map(LazyItem::encoded)),
+                    ),
                     Err(WriteOutcome::Refused(refusal)) => {
                         Some(CancellationCause::Refused(refusal))
                     }

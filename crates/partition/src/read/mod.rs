@@ -16,7 +16,7 @@ use crate::PartitionError;
 use crate::indexes::index::{decode_stored_item, project};
 use crate::layout::{self, PartitionSpec};
 use crate::record::{ItemState, Tombstone, decode_image, decode_item_record};
-use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest};
+use crate::request::{Get, GetOutcome, IndexRead, Page, PageRequest, READ_BLOCK_BYTES};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
 use meridian_base::{Position, Version};
@@ -27,8 +27,6 @@ use meridian_storage::{Control, Engine, Range, View};
 use std::ops::Bound;
 use xxhash_rust::xxh64::xxh64;
 
-/// The bytes that one read capacity unit covers.
-const READ_BLOCK_BYTES: usize = 4096;
 /// A page ends when its filter has taken this many steps: about 50 ms, and several times what an ordinary filter needs.
 const FILTER_STEPS_MAX: usize = 16 << 20;
 /// A page whose filter takes more steps counts as long-running.
@@ -112,8 +110,7 @@ pub fn short_page(
     let mut is_short = true;
     let mut steps = Steps { taken: 0, limit: SHORT_FILTER_STEPS_MAX };
     let page = page_while(view, spec, request, &mut steps, |page| {
-        let fetched_bytes = (page.fetched as usize).saturating_mul(READ_BLOCK_BYTES);
-        is_short = !is_long_work(page.scanned as usize + 1, page.bytes.max(fetched_bytes));
+        is_short = !is_long_work(page.scanned as usize + 1, page.read_bytes());
         is_short
     })?;
     Ok((is_short && steps.taken <= steps.limit).then_some(page))
@@ -225,7 +222,7 @@ fn keep(page: &mut Page, request: &PageRequest, item: impl FnOnce() -> LazyItem)
 /// Ends the page if it has reached one of its limits.
 fn end_if_full(page: &mut Page, steps: usize, request: &PageRequest, last: &[u8]) -> Control {
     let limited = request.limit.is_some_and(|limit| page.scanned >= limit);
-    if limited || page.bytes >= request.bytes_max || steps >= FILTER_STEPS_MAX {
+    if limited || page.read_bytes() >= request.bytes_max || steps >= FILTER_STEPS_MAX {
         page.resume = Some(last.to_vec());
         return Control::Break(());
     }

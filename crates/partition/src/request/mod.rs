@@ -15,6 +15,9 @@ use meridian_expression::{Condition, Update};
 use meridian_model::{IndexedVectors, Item, Key, LazyItem};
 use std::ops::Bound;
 
+/// The bytes that one read capacity unit covers.
+pub(crate) const READ_BLOCK_BYTES: usize = 4096;
+
 /// A conditional write of one item.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
@@ -222,6 +225,11 @@ pub struct Page {
 }
 
 impl Page {
+    /// The bytes that count towards the limit of a page. As in DynamoDB, they include the fetched items.
+    pub fn read_bytes(&self) -> usize {
+        self.bytes.saturating_add((self.fetched as usize).saturating_mul(READ_BLOCK_BYTES))
+    }
+
     pub fn capacity_bytes(&self) -> usize {
         self.bytes.saturating_add_signed(self.vector_adjustment)
     }

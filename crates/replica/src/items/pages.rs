@@ -121,6 +121,7 @@ async fn assemble<P: Partitions>(
             (true, read) => unread.end = Some(read.start.clone()),
             (false, read) => unread.start = read.end.clone().unwrap_or_default(),
         }
+        let read_bytes = part.read_bytes();
         page.scanned += part.scanned;
         page.count += part.count;
         page.bytes += part.bytes;
@@ -132,8 +133,8 @@ async fn assemble<P: Partitions>(
             break;
         }
         request.limit = request.limit.map(|limit| limit.saturating_sub(part.scanned));
-        request.bytes_max = request.bytes_max.saturating_sub(part.bytes);
-        debug_assert!(request.limit != Some(0) && request.bytes_max > 0, "else it had a resume");
+        request.bytes_max = request.bytes_max.saturating_sub(read_bytes).max(1);
+        debug_assert!(request.limit != Some(0), "else it had a resume");
         while may_probe
             && (2..=unprobed).contains(&partitions.len())
             && began.elapsed() >= PROBE_DELAY

@@ -13,7 +13,6 @@ use crate::partitions::rpo_gate;
 use crate::refused::{ItemError, Refused};
 use bytes::Bytes;
 use meridian_api::memory::SMALL_BYTES_MAX;
-use meridian_api::memory::items::lazy_overhead_bytes;
 use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::codec::DecodeError;
@@ -356,9 +355,7 @@ fn read_bytes(response: &ItemResponse) -> usize {
     match response {
         ItemResponse::Get(found) => found.bytes,
         ItemResponse::Stamped(items) => items.iter().map(|item| item.found.bytes).sum(),
-        ItemResponse::Page(page) if response.is_long_work() => {
-            page.bytes + page.items.iter().map(lazy_overhead_bytes).sum::<usize>()
-        }
+        ItemResponse::Page(page) if response.is_long_work() => page.read_bytes(),
         ItemResponse::Search(page) => page.bytes(),
         _ => 0,
     }

@@ -208,7 +208,7 @@ impl ItemResponse {
     pub fn is_long_work(&self) -> bool {
         match self {
             ItemResponse::Page(page) => {
-                !page.items.is_empty() && is_long_work(page.items.len(), page.bytes)
+                !page.items.is_empty() && is_long_work(page.items.len(), page.read_bytes())
             }
             ItemResponse::Search(page) => is_long_work(page.hits.len(), page.bytes()),
             _ => false,

@@ -100,6 +100,21 @@ fn an_item_may_not_be_too_large_with_its_entries() {
 }
 
 #[test]
+fn fetched_items_count_towards_the_size_of_a_page() {
+    let mut leader = leader();
+    for n in 0..10 {
+        leader.done(&put(n, "a"));
+        leader.done(&update(n, "SET w = :v", &[(":v", text(&"x".repeat(300_000)))]));
+    }
+    let projection = spec().local[0].projected_attributes(&spec().schema);
+    let index = Some(IndexRead { number: 0, projection, whole: true });
+    let request = PageRequest { index, bytes_max: 1 << 20, ..crate::testing::whole() };
+    let view = leader.replica.engine().view().unwrap();
+    let page = read::page(view.as_ref(), leader.replica.spec(), &request).unwrap();
+    assert_eq!((page.items.len(), page.resume.is_some()), (4, true));
+}
+
+#[test]
 fn a_page_shows_what_the_index_shows() {
     let mut leader = leader();
     leader.done(&put(2, "a"));
