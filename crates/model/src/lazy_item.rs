@@ -38,6 +38,11 @@ impl LazyItem {
         }
     }
 
+    /// A decoded copy of an item that was validated or encoded by this process.
+    pub fn to_item(&self) -> Item {
+        self.clone().into_item().expect("the item is valid")
+    }
+
     /// Appends the same bytes as [`encode_item`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {

@@ -8,10 +8,10 @@
 //! Source: the public service model for names and message members, the developer guide's
 //! "Error handling" page for faults and retries. Tested below and by the golden transcripts.
 
-use meridian_model::{Item, LazyItem};
+use meridian_model::LazyItem;
 
 use crate::json::{Array, Object};
-use crate::value::{write_item, write_lazy_item};
+use crate::value::write_lazy_item;
 
 /// An error response.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,7 +37,7 @@ pub enum ApiError {
     /// The session token has expired.
     ExpiredToken(String),
     /// A condition was false. The item is included if the caller requested it.
-    ConditionalCheckFailed(Option<Item>),
+    ConditionalCheckFailed(Option<LazyItem>),
     /// A table, stream or index does not exist.
     ResourceNotFound(String),
     /// A table exists already, or is in a state that forbids the change.
@@ -364,7 +364,9 @@ impl ApiError {
             object.text(row.message_key, &message);
         }
         match self {
-            Self::ConditionalCheckFailed(Some(item)) => write_item(object.key("Item"), item),
+            Self::ConditionalCheckFailed(Some(item)) => {
+                write_lazy_item(object.key("Item"), item).expect("this process encoded the item");
+            }
             Self::TransactionCanceled(reasons) => {
                 let mut array = Array::open(object.key("CancellationReasons"));
                 for reason in reasons {
@@ -411,7 +413,7 @@ impl CancellationReason {
 
 #[cfg(test)]
 mod tests {
-    use meridian_model::AttributeValue;
+    use meridian_model::{AttributeValue, Item};
 
     use super::*;
 
@@ -439,7 +441,7 @@ mod tests {
         );
         let item = Item::from([("a".to_owned(), AttributeValue::S("x".into()))]);
         check(
-            &ApiError::ConditionalCheckFailed(Some(item.clone())),
+            &ApiError::ConditionalCheckFailed(Some(LazyItem::encoded(&item))),
             &(r#"{"__type":"com.amazonaws.dynamodb.v20120810#ConditionalCheckFailedException","#
                 .to_owned()
                 + r#""message":"The conditional request failed","Item":{"a":{"S":"x"}}}"#),

@@ -10,7 +10,7 @@
 use futures_util::future::join_all;
 use meridian_expression::partiql::Statement;
 use meridian_wire::json::{Array, Object};
-use meridian_wire::{ApiError, Fields, table_name, write_item};
+use meridian_wire::{ApiError, Fields, table_name, write_lazy_item};
 
 use crate::backend::Backend;
 use crate::errors::{RequestError, validation_error};
@@ -151,7 +151,7 @@ fn write_error(out: &mut Vec<u8>, error: &ApiError) {
     let mut object = Object::open(out);
     object.text("Code", error_code(error));
     if let ApiError::ConditionalCheckFailed(Some(item)) = error {
-        write_item(object.key("Item"), item);
+        write_lazy_item(object.key("Item"), item).expect("this process encoded the item");
     }
     if let Some(message) = error.message() {
         object.text("Message", &message);

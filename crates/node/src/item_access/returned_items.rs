@@ -32,7 +32,7 @@ impl ReturnedItems {
     pub(super) fn record(&self, table: TableId, outcome: &WriteOutcome) {
         let bytes: usize = match outcome {
             WriteOutcome::Done(done) => done.old.iter().chain(&done.new).map(memory_bytes).sum(),
-            WriteOutcome::ConditionFailed { old, .. } => old.as_ref().map_or(0, memory_bytes),
+            WriteOutcome::ConditionFailed { old, .. } => old.as_ref().map_or(0, lazy_memory_bytes),
             WriteOutcome::Refused(_) | WriteOutcome::Conflict => return,
         };
         let mut predictions = self.predictions();
@@ -58,12 +58,16 @@ pub(super) fn cancellation_bytes(reasons: &[Option<CancelReason>]) -> usize {
     let mut bytes = 0;
     for reason in reasons {
         let Some(CancelReason::ConditionFailed(Some(item))) = reason else { continue };
-        bytes += match item {
-            LazyItem::Encoded(image) => result_bytes(image.len(), 0),
-            LazyItem::Decoded(item) => memory_bytes(item),
-        };
+        bytes += lazy_memory_bytes(item);
     }
     bytes
+}
+
+fn lazy_memory_bytes(item: &LazyItem) -> usize {
+    match item {
+        LazyItem::Encoded(image) => result_bytes(image.len(), 0),
+        LazyItem::Decoded(item) => memory_bytes(item),
+    }
 }
 
 fn memory_bytes(item: &Item) -> usize {

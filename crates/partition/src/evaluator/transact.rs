@@ -22,7 +22,6 @@ use crate::transact::{
     Token, Transact, TransactId, TransactRef, TransactResponse, Unfinished,
 };
 use meridian_base::Sequence;
-use meridian_model::LazyItem;
 use meridian_storage::Control;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -356,9 +355,9 @@ impl Evaluator {
                         evaluated.push((key, evaluation));
                         None
                     }
-                    Err(WriteOutcome::ConditionFailed { old, .. }) => Some(
-                        CancellationCause::ConditionFailed(old.as_ref().map(LazyItem::encoded)),
-                    ),
+                    Err(WriteOutcome::ConditionFailed { old, .. }) => {
+                        Some(CancellationCause::ConditionFailed(old))
+                    }
                     Err(WriteOutcome::Refused(refusal)) => {
                         Some(CancellationCause::Refused(refusal))
                     }

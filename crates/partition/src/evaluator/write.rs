@@ -21,7 +21,7 @@ use crate::request::{Action, Done, Refusal, Write, WriteOutcome};
 use meridian_base::limits::ITEM_BYTES_MAX;
 use meridian_base::{Cause, Sequence};
 use meridian_expression::{ExpressionError, UpdateError};
-use meridian_model::{Item, Key, SecondaryIndex, encode_item, item_bytes};
+use meridian_model::{Item, Key, LazyItem, SecondaryIndex, encode_item, item_bytes};
 
 /// The item after a write.
 struct ItemAfter {
@@ -318,7 +318,8 @@ fn refused_by_condition(write: &Write, before: &ItemBefore) -> Option<WriteOutco
     if !is_superseded && write.condition.as_ref().is_none_or(|it| it.matches(item)) {
         return None;
     }
-    let old = if write.returns.old_on_failure { before.item.clone() } else { None };
+    let returned = before.item.as_ref().filter(|_| write.returns.old_on_failure);
+    let old = returned.map(LazyItem::encoded);
     Some(WriteOutcome::ConditionFailed { old, old_bytes: before.bytes })
 }
 

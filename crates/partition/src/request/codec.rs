@@ -177,7 +177,7 @@ impl WriteOutcome {
             }
             WriteOutcome::ConditionFailed { old, old_bytes } => {
                 out.push(outcome_tag::CONDITION_FAILED);
-                put_item(&mut out, old.as_ref());
+                put_lazy_item(&mut out, old.as_ref());
                 put_varint(&mut out, *old_bytes as u64);
             }
             WriteOutcome::Conflict => out.push(outcome_tag::CONFLICT),
@@ -226,7 +226,7 @@ impl WriteOutcome {
                 global_units: read_global_units(&mut reader)?,
             }),
             outcome_tag::CONDITION_FAILED => WriteOutcome::ConditionFailed {
-                old: read_item(&mut reader)?,
+                old: read_lazy_item(&mut reader)?,
                 old_bytes: read_size(&mut reader)?,
             },
             outcome_tag::REFUSED => WriteOutcome::Refused(match reader.u8()? {
@@ -273,8 +273,7 @@ impl Get {
 impl GetOutcome {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
-        out.push(u8::from(self.item.is_some()));
-        self.item.iter().for_each(|item| item.encode(&mut out));
+        put_lazy_item(&mut out, self.item.as_ref());
         put_varint(&mut out, self.bytes as u64);
         out
     }
@@ -282,7 +281,7 @@ impl GetOutcome {
     /// Decodes the result of [`GetOutcome::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = open_reader(bytes)?;
-        let item = if read_flag(&mut reader)? { Some(LazyItem::read(&mut reader)?) } else { None };
+        let item = read_lazy_item(&mut reader)?;
         let outcome = GetOutcome { item, bytes: read_size(&mut reader)? };
         reader.end()?;
         Ok(outcome)
@@ -403,6 +402,17 @@ fn put_item(out: &mut Vec<u8>, item: Option<&Item>) {
 
 fn read_item(reader: &mut Reader<'_>) -> Result<Option<Item>, DecodeError> {
     if read_flag(reader)? { decode_item(reader).map(Some) } else { Ok(None) }
+}
+
+fn put_lazy_item(out: &mut Vec<u8>, item: Option<&LazyItem>) {
+    out.push(u8::from(item.is_some()));
+    if let Some(item) = item {
+        item.encode(out);
+    }
+}
+
+fn read_lazy_item(reader: &mut Reader<'_>) -> Result<Option<LazyItem>, DecodeError> {
+    if read_flag(reader)? { LazyItem::read(reader).map(Some) } else { Ok(None) }
 }
 
 pub(crate) fn put_condition(out: &mut Vec<u8>, condition: Option<&Condition>) {

@@ -91,7 +91,7 @@ pub enum WriteOutcome {
     /// The item does not satisfy the condition.
     ConditionFailed {
         /// The item, if it was requested and exists.
-        old: Option<Item>,
+        old: Option<LazyItem>,
         /// Its size, bytes; 0 when there is none.
         old_bytes: usize,
     },

@@ -47,7 +47,7 @@ fn outcomes_round_trip() {
     ];
     let outcomes = refusals.map(WriteOutcome::Refused).into_iter().chain([
         WriteOutcome::Done(done),
-        WriteOutcome::ConditionFailed { old: Some(item(2, "b")), old_bytes: 7 },
+        WriteOutcome::ConditionFailed { old: Some(LazyItem::encoded(&item(2, "b"))), old_bytes: 7 },
     ]);
     for outcome in outcomes {
         assert_eq!(WriteOutcome::decode(&outcome.encode()), Ok(outcome));

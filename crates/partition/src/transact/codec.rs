@@ -16,7 +16,6 @@ use crate::record::{begin_record, finish_record, open_record, read_flag};
 use crate::request::{Done, Write, WriteOutcome};
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint, put_version};
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_model::LazyItem;
 
 const FORMAT: u8 = 2;
 const TOKEN_RECORD_FORMAT: u8 = 1;
@@ -407,7 +406,6 @@ fn put_cancellation_cause(out: &mut Vec<u8>, cause: &Option<CancellationCause>) 
         out,
         match cause.clone() {
             CancellationCause::ConditionFailed(old) => {
-                let old = old.map(|item| item.into_item().expect("this process encoded the item"));
                 WriteOutcome::ConditionFailed { old, old_bytes: 0 }
             }
             CancellationCause::Refused(refusal) => WriteOutcome::Refused(refusal),
@@ -423,9 +421,7 @@ fn read_cancellation_cause(
         return Ok(None);
     }
     Ok(Some(match read_outcome(reader)? {
-        WriteOutcome::ConditionFailed { old, .. } => {
-            CancellationCause::ConditionFailed(old.as_ref().map(LazyItem::encoded))
-        }
+        WriteOutcome::ConditionFailed { old, .. } => CancellationCause::ConditionFailed(old),
         WriteOutcome::Refused(refusal) => CancellationCause::Refused(refusal),
         WriteOutcome::Conflict => CancellationCause::Conflict,
         WriteOutcome::Done(_) => return Err(DecodeError::Unknown("blame")),

@@ -18,6 +18,7 @@ use meridian_control::region::{
     BulkCommand, BulkProgress, BulkUsage, Failure, ObjectEnd, TableRecord,
 };
 use meridian_interchange::{ProcessedRows, RejectedRow, Row, RowError, add_manifest_line};
+use meridian_model::LazyItem;
 use meridian_partition::Done;
 use object_store::ObjectMeta;
 use std::collections::VecDeque;
@@ -181,10 +182,11 @@ impl<'o> Loader<'o> {
                 add_usage(&mut self.progress.usage, table, done);
                 "written"
             }
-            Outcome::ConditionFailed { new, old } => {
+            Outcome::ConditionFailed { write, old } => {
                 if let Some(output) = &mut self.output {
                     let message = "The conditional request failed";
-                    let new = new.as_ref();
+                    let new = write.action.item();
+                    let old = old.as_ref().map(LazyItem::to_item);
                     let old = old.as_ref();
                     output.add_condition_failure(&RejectedRow {
                         source_arn,

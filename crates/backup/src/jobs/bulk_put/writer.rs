@@ -17,8 +17,8 @@ use meridian_api::items::capacity::WRITE_UNIT_BYTES;
 use meridian_base::JobToken;
 use meridian_control::region::TableRecord;
 use meridian_interchange::Row;
-use meridian_model::Item;
-use meridian_partition::{Action, Done, Write, WriteOutcome};
+use meridian_model::LazyItem;
+use meridian_partition::{Done, Write, WriteOutcome};
 use meridian_replica::admission::Chunk;
 use meridian_replica::messages::items::{ItemRequest, ItemResponse, put_bytes_of};
 use meridian_replica::pacer::Pacer;
@@ -42,7 +42,7 @@ pub type ValidatedRow = Result<Arc<Write>, String>;
 
 pub enum Outcome {
     Written(Done),
-    ConditionFailed { new: Option<Item>, old: Option<Item> },
+    ConditionFailed { write: Arc<Write>, old: Option<LazyItem> },
     Invalid(String),
 }
 
@@ -144,15 +144,12 @@ impl<'o> Writer<'o> {
                         return Ok(Outcome::Invalid(refusal.to_string()));
                     }
                     WriteOutcome::ConditionFailed { old, old_bytes } => {
-                        let new = if let Action::Put(item) = &write.action {
-                            Some(item.clone())
-                        } else {
-                            None
-                        };
-                        return Ok(if is_repeated && old == new {
+                        let is_written = is_repeated
+                            && old.as_ref().map(LazyItem::to_item).as_ref() == write.action.item();
+                        return Ok(if is_written {
                             Outcome::Written(Done { new_bytes: old_bytes, ..Done::default() })
                         } else {
-                            Outcome::ConditionFailed { new, old }
+                            Outcome::ConditionFailed { write, old }
                         });
                     }
                     WriteOutcome::Conflict => "a transaction holds the item".to_owned(),

@@ -28,6 +28,7 @@ use meridian_control::region::{
     Command, Failure, RegionState, RewindCommand, RewindProgress, RewindRecord, TableRecord,
 };
 use meridian_control::shared::Shared;
+use meridian_model::LazyItem;
 use meridian_partition::{Write, WriteOutcome};
 use meridian_replica::admission::Chunk;
 use meridian_replica::messages::items::{ItemRequest, ItemResponse};
@@ -225,6 +226,7 @@ impl Executor {
                     Ok(ItemResponse::Write(outcome)) => match outcome {
                         WriteOutcome::Done(_) => return Ok(expected),
                         WriteOutcome::ConditionFailed { old, .. } => {
+                            let old = old.as_ref().map(LazyItem::to_item);
                             let is_written = old.as_ref() == write.action.item();
                             return Ok(if is_written { expected } else { Outcome::ChangedLater });
                         }

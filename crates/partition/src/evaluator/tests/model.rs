@@ -90,7 +90,9 @@ impl Checked {
                     None => self.decided.remove(&n),
                 };
             }
-            (WriteOutcome::ConditionFailed { old: told, .. }, None) => assert_eq!(told, old),
+            (WriteOutcome::ConditionFailed { old: told, .. }, None) => {
+                assert_eq!(told.map(|item| item.into_item().unwrap()), old);
+            }
             (outcome, expected) => panic!("{outcome:?} instead of {expected:?}"),
         }
         self.check_dependency(n, after);

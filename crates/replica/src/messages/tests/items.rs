@@ -353,7 +353,7 @@ fn done() -> Done {
 fn write_outcomes() -> Vec<WriteOutcome> {
     vec![
         WriteOutcome::Done(done()),
-        WriteOutcome::ConditionFailed { old: Some(item("a")), old_bytes: 2 },
+        WriteOutcome::ConditionFailed { old: Some(LazyItem::encoded(&item("a"))), old_bytes: 2 },
         WriteOutcome::Conflict,
         WriteOutcome::Refused(Refusal::ItemTooLarge),
         WriteOutcome::Refused(Refusal::UpdatedItemTooLarge),

@@ -144,6 +144,7 @@ impl Client {
         let reply = match result.await {
             CallResult::Response(WriteOutcome::Done(_)) => Reply::Done,
             CallResult::Response(WriteOutcome::ConditionFailed { old, .. }) => {
+                let old = old.map(|item| item.into_item().expect("the leader encoded the item"));
                 let old_value = old.as_ref().and_then(requests::value_of);
                 self.shared.observe(key, old_value);
                 Reply::Refused(Some(old_value))
