@@ -47,7 +47,7 @@ pub(crate) fn item(n: i64, value: &str) -> Item {
 
 pub(crate) fn put(n: i64, value: &str) -> Write {
     let returns = Returns { old: true, new: true, old_on_failure: true };
-    Write { key: key(n), action: Action::Put(item(n, value)), condition: None, returns }
+    Write { key: key(n), action: Action::Put(item(n, value).into()), condition: None, returns }
 }
 
 pub(crate) fn delete(n: i64) -> Write {

@@ -43,7 +43,7 @@ pub fn row_to_write(
     let condition = compile(condition)?;
     let key = key_of_put(definition, &item, condition.as_ref())?;
     let returns = Returns { old_on_failure: true, ..Returns::default() };
-    Ok(Write { key, action: Action::Put(item), condition, returns })
+    Ok(Write { key, action: Action::Put(item.into()), condition, returns })
 }
 
 fn compile(specified: RowCondition) -> Result<Option<Condition>, ApiError> {

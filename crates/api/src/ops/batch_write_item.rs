@@ -143,7 +143,7 @@ impl TableWrites {
         let mut actions = Vec::with_capacity(requests.len());
         for request in requests {
             let (key, action) = match request {
-                Request::Put(item) => (schema.key_of_item(&item), Action::Put(item)),
+                Request::Put(item) => (schema.key_of_item(&item), Action::Put(item.into())),
                 Request::Delete(key) => (schema.parse_key(&key), Action::Delete),
             };
             let key = key.map_err(batch_key_error)?;

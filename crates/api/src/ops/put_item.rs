@@ -34,7 +34,7 @@ pub async fn run(
     let table = table_lookup::serving_table(backend, &name, fencing_tokens)?;
     let key = key_of_put(&table.definition, &request.item, request.condition.as_ref())?;
     let partition = key.partition.clone();
-    let action = Action::Put(request.item);
+    let action = Action::Put(request.item.into());
     let put = Write { key, action, condition: request.condition, returns: request.returns };
     let done = write(backend, &table, put, fencing_tokens).await?;
     let mut out = Vec::new();

@@ -175,7 +175,7 @@ impl ParsedAction {
             ActionKind::Put(item) => {
                 let key = schema.key_of_item(&item)?;
                 index_definitions::check_item(&table.definition, &item)?;
-                (key, Action::Put(item))
+                (key, Action::Put(item.into()))
             }
             ActionKind::Update(key, update) => {
                 let key = schema.parse_key(&key)?;

@@ -31,7 +31,8 @@ pub fn insert(table: Arc<TableRecord>, statement: Insert) -> Result<ItemWrite, W
     let key = schema.key_of_item(&item)?;
     index_definitions::check_item(&table.definition, &item)?;
     let condition = Some(Condition::new(Predicate::NotExists(partition_key(schema))));
-    let write = Write { key, action: Action::Put(item), condition, returns: Returns::default() };
+    let write =
+        Write { key, action: Action::Put(item.into()), condition, returns: Returns::default() };
     Ok(ItemWrite { table, write, returning: None, inserts: true })
 }
 

@@ -395,7 +395,7 @@ impl Importer {
             Ok(key) => key,
             Err(error) => return Ok((row.index, Err(error))),
         };
-        let action = Action::Put(item);
+        let action = Action::Put(item.into());
         let returns = Returns::default();
         let name = self.import.request.definition.key.partition.name.as_str();
         let missing = Predicate::NotExists(meridian_expression::Path::new(name));

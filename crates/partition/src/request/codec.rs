@@ -127,7 +127,7 @@ impl Write {
         let write = Write {
             key: read_key(&mut reader)?,
             action: match reader.u8()? {
-                action_tag::PUT => Action::Put(decode_item(&mut reader)?),
+                action_tag::PUT => Action::Put(decode_item(&mut reader)?.into()),
                 action_tag::UPDATE => Action::Update(read_update(&mut reader)?),
                 action_tag::DELETE => Action::Delete,
                 action_tag::CHECK => Action::Check,

@@ -14,6 +14,7 @@ use meridian_base::{TableId, Version};
 use meridian_expression::{Condition, Update};
 use meridian_model::{IndexedVectors, Item, Key, LazyItem};
 use std::ops::Bound;
+use std::sync::Arc;
 
 /// The bytes that one read capacity unit covers.
 pub(crate) const READ_BLOCK_BYTES: usize = 4096;
@@ -31,8 +32,9 @@ pub struct Write {
 /// What a write does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Replaces the item. Its key attributes are those of the write's key.
-    Put(Item),
+    /// Replaces the item. Its key attributes are those of the write's key. It is shared, because a transaction
+    /// copies its writes for each attempt and step, and a decoded document can have 12 MB.
+    Put(Arc<Item>),
     /// Updates the item, or creates it from its key.
     Update(Update),
     /// Updates the item, and does nothing if it does not exist.

@@ -25,7 +25,7 @@ fn apart(n: i64) -> Write {
     let mut item = item(n, "v");
     write.key.partition = text(&format!("p{n}"));
     item.insert("p".to_owned(), write.key.partition.clone());
-    Write { action: Action::Put(item), ..write }
+    Write { action: Action::Put(item.into()), ..write }
 }
 
 fn filled(mut leader: Leader, writes: impl Iterator<Item = Write>) -> Leader {

@@ -62,7 +62,7 @@ impl Index {
     pub fn put(&mut self, n: i64, vector: &[f32], matches: bool) {
         let mut entry = item(n, &matches.to_string());
         entry.insert(PACKED_VECTOR.to_owned(), AttributeValue::B(pack(vector)));
-        self.leader.done(&Write { action: Action::Put(entry), ..put(n, "") });
+        self.leader.done(&Write { action: Action::Put(entry.into()), ..put(n, "") });
         self.model.remove(&n);
         self.model.extend(matches.then(|| (n, vector.to_vec())));
     }

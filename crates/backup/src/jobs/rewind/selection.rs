@@ -119,7 +119,7 @@ impl Selection {
             }
         }
         let action = if self.overwrites {
-            item.map_or(Action::Delete, Action::Put)
+            item.map_or(Action::Delete, |item| Action::Put(item.into()))
         } else {
             let version = undo.version();
             let replaces_delete = step == UndoAction::Recreate;

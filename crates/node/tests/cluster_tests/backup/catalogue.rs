@@ -175,7 +175,7 @@ async fn a_comparison_finds_what_is_not_as_it_was() {
     let changed = [("k5", true), ("more", true), ("k6", false)];
     for (name, is_put) in changed {
         let item = Item::from([("pk".to_owned(), AttributeValue::S(name.to_owned()))]);
-        let action = if is_put { Action::Put(item) } else { Action::Delete };
+        let action = if is_put { Action::Put(item.into()) } else { Action::Delete };
         write_with_retries(node, "copy.verify", name, &action).await;
     }
     // Each of them differs from the archive and, unwritten there since, from the live table.

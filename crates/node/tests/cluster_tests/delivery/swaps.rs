@@ -101,7 +101,7 @@ async fn a_trigger_without_a_stream_follows_a_swap_and_skips_the_earlier_writes(
     create_successor(node, Some(StreamView::NewImage)).await;
     let item =
         Item::from(["pk", "v"].map(|name| (name.to_owned(), AttributeValue::S("loaded".into()))));
-    write_with_retries(node, "restored", "loaded", &Action::Put(item)).await;
+    write_with_retries(node, "restored", "loaded", &Action::Put(item.into())).await;
     region.pass(2_000).await;
     swap(node).await;
     write(node, "a").await;
@@ -200,7 +200,7 @@ async fn a_trigger_of_another_region_receives_only_the_writes_that_followed_a_sw
     create_successor(home, home.table("t").unwrap().definition.stream).await;
     let put = async |table: &str, value: &str| {
         let item = ["pk", "v"].map(|name| (name.to_owned(), AttributeValue::S(value.into())));
-        write_with_retries(home, table, value, &Action::Put(Item::from(item))).await;
+        write_with_retries(home, table, value, &Action::Put(Item::from(item).into())).await;
     };
     put("restored", "restored").await;
     // The versions of a new leader can be ahead of the clock, and the swap allows for skew too.
@@ -231,7 +231,7 @@ async fn a_trigger_of_another_region_receives_only_the_writes_that_followed_a_sw
     // It has the key of the restored item, and therefore follows any event for that.
     let item = [("pk", "restored"), ("v", "new")]
         .map(|(name, value)| (name.to_owned(), AttributeValue::S(value.into())));
-    write_with_retries(home, "t", "restored", &Action::Put(Item::from(item))).await;
+    write_with_retries(home, "t", "restored", &Action::Put(Item::from(item).into())).await;
     receives(&handlers.main, "old swapped new").await;
     cluster.stop().await;
 }

@@ -277,7 +277,7 @@ pub async fn make_table(node: &Node) {
 pub async fn put(node: &Node, key: &str, value: &str) {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let item = Item::from([("pk".to_owned(), text(key)), ("v".to_owned(), text(value))]);
-    write_with_retries(node, "t", key, &Action::Put(item)).await;
+    write_with_retries(node, "t", key, &Action::Put(item.into())).await;
 }
 
 pub async fn delete(node: &Node, key: &str) {

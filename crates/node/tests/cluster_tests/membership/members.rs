@@ -26,7 +26,7 @@ async fn what_a_replica_acknowledged_outlives_it() {
     for n in 0..100 {
         let key = format!("k{n}");
         let item = Item::from([("pk".to_owned(), text(&key)), ("v".to_owned(), text("kept"))]);
-        write_with_retries(cluster.node(2), "t", &key, &Action::Put(item)).await;
+        write_with_retries(cluster.node(2), "t", &key, &Action::Put(item.into())).await;
     }
     // None of the last has arrived anywhere.
     cluster.node(2).delete_table("t").await.unwrap();

@@ -19,7 +19,7 @@ fn leads(node: &Node) -> usize {
 
 async fn try_put(node: &Node, key: &str) -> Result<WriteOutcome, BackendError> {
     let item = Item::from([("pk".to_owned(), AttributeValue::S(key.to_owned()))]);
-    try_write(node, key, Action::Put(item)).await
+    try_write(node, key, Action::Put(item.into())).await
 }
 
 /// Retries until the outcome is known.

@@ -25,8 +25,12 @@ async fn an_interrupted_transaction_does_not_overwrite_a_later_write() {
     let hosted = awake(node, partition).await;
     let send = async |step: Transact| answered(async || hosted.transact(step.clone()).await).await;
     let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("interrupted"))]);
-    let write =
-        Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
+    let write = Write {
+        key,
+        action: Action::Put(item.into()),
+        condition: None,
+        returns: Returns::default(),
+    };
     // Recovery leaves a transaction alone until its start time is in the past.
     let began_ms = node.now_ms() + 3_600_000;
     let head = TransactRef { id: TransactId(1), home: Participant { table, partition }, began_ms };

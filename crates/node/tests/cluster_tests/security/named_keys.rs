@@ -81,7 +81,7 @@ async fn write(node: &Node) {
     // A put that changes nothing leaves no value in the log.
     let other = ("w".to_owned(), text(&rt::random().to_string()));
     let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text(SECRET)), other]);
-    write_with_retries(node, "named", "k", &Action::Put(item)).await;
+    write_with_retries(node, "named", "k", &Action::Put(item.into())).await;
 }
 
 /// The numbers of the data keys that a node has chosen for groups.

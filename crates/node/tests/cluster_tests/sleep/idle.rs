@@ -260,7 +260,7 @@ async fn what_expires_in_a_table_that_slept_goes() {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let due = AttributeValue::N(Number::from(1_700_000_000_u64));
     let item = [("pk".to_owned(), text("a")), ("v".to_owned(), text("x")), ("at".to_owned(), due)];
-    write_with_retries(region.node(1), "t", "a", &Action::Put(Item::from(item))).await;
+    write_with_retries(region.node(1), "t", "a", &Action::Put(Item::from(item).into())).await;
     put(region.node(1), "b", "stays").await;
     fall_asleep(region.nodes.values()).await;
     let settings = TableSettings { ttl: Setting::Set("at".to_owned()), ..TableSettings::default() };
@@ -337,7 +337,7 @@ async fn a_table_with_an_index_a_stream_and_time_to_live_sleeps_until_something_
     let due = AttributeValue::N(Number::from(node.context.options.clock.now_ms() / 1000 + LATER_S));
     let item =
         [("pk".to_owned(), text("goes")), ("v".to_owned(), text("w")), ("at".to_owned(), due)];
-    write_with_retries(node, "t", "goes", &Action::Put(Item::from(item))).await;
+    write_with_retries(node, "t", "goes", &Action::Put(Item::from(item).into())).await;
     indexes::equals_the_table(node, "by-v", 2).await;
 
     let sleeps = || region.nodes.values().all(|node| node.context.hosting.partitions().is_empty());

@@ -89,7 +89,8 @@ async fn transact(node: &Node, value: &str) -> TransactWriteOutcome {
     let put = |n: usize| {
         let pk = AttributeValue::S(format!("k{n}"));
         let v = AttributeValue::S(value.to_owned());
-        let action = Action::Put(Item::from([("pk".to_owned(), pk.clone()), ("v".to_owned(), v)]));
+        let action =
+            Action::Put(Item::from([("pk".to_owned(), pk.clone()), ("v".to_owned(), v)]).into());
         let write = Write {
             key: Key { partition: pk, sort: None },
             action,

@@ -200,8 +200,12 @@ async fn prepare(node: &Node, table: &str, head: TransactRef) {
     let key = item_key();
     let value = AttributeValue::S("new".to_owned());
     let item = Item::from([("pk".to_owned(), key.partition.clone()), ("v".to_owned(), value)]);
-    let put =
-        Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
+    let put = Write {
+        key,
+        action: Action::Put(item.into()),
+        condition: None,
+        returns: Returns::default(),
+    };
     let placement = placement_of(node.table(table).unwrap().strong().unwrap());
     // After an unknown outcome, the repeated step conflicts with its own intent.
     let response =

@@ -23,7 +23,7 @@ pub(crate) async fn put_until(node: &Node, key: &str, due_s: u64) {
     let text = |text: &str| AttributeValue::S(text.to_owned());
     let due = AttributeValue::N(Number::from(due_s));
     let item = [("pk".to_owned(), text(key)), ("v".to_owned(), text("x")), ("at".to_owned(), due)];
-    write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+    write_with_retries(node, "t", key, &Action::Put(Item::from(item).into())).await;
 }
 
 pub(crate) async fn enable(node: &Node) {

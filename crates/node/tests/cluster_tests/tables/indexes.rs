@@ -262,7 +262,7 @@ async fn a_cursor_that_is_stored_after_the_deletion_of_its_index_is_dropped() {
 async fn put_half_page(node: &Node, key: &str) {
     let attributes = [("pk", key.to_owned()), ("v", key.to_owned()), ("w", "w".repeat(300_000))];
     let item = attributes.map(|(name, value)| (name.to_owned(), AttributeValue::S(value)));
-    write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+    write_with_retries(node, "t", key, &Action::Put(Item::from(item).into())).await;
 }
 
 /// Every second page is refused, so a backfill that began again after a failure would never end.

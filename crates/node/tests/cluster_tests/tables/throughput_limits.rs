@@ -49,7 +49,7 @@ fn a_put(key: &str) -> Write {
     let text = AttributeValue::S(key.to_owned());
     Write {
         key: Key { partition: text.clone(), sort: None },
-        action: Action::Put(Item::from([("pk".to_owned(), text)])),
+        action: Action::Put(Item::from([("pk".to_owned(), text)]).into()),
         condition: None,
         returns: Returns::default(),
     }

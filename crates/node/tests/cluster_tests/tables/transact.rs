@@ -56,7 +56,7 @@ fn act(node: &Node, n: u64, action: Action, condition: Option<&str>) -> Transact
 fn set(node: &Node, n: u64, balance: u64) -> TransactWrite {
     let mut item = Item::from([("balance".to_owned(), number(balance))]);
     item.insert("pk".to_owned(), key(n).partition);
-    act(node, n, Action::Put(item), None)
+    act(node, n, Action::Put(item.into()), None)
 }
 
 fn change(node: &Node, n: u64, expression: &str, condition: Option<&str>) -> TransactWrite {

@@ -48,8 +48,12 @@ async fn a_deletion_waits_for_the_transactions_that_its_table_has_committed() {
         }
     });
     let item = Item::from([("pk".to_owned(), text("k")), ("v".to_owned(), text("new"))]);
-    let put =
-        Write { key, action: Action::Put(item), condition: None, returns: Returns::default() };
+    let put = Write {
+        key,
+        action: Action::Put(item.into()),
+        condition: None,
+        returns: Returns::default(),
+    };
     let send = async |place, step: Transact| {
         answered(async || transact_at(&node.context, place, step.clone()).await).await
     };

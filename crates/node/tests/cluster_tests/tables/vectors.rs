@@ -38,7 +38,7 @@ async fn put(node: &Node, key: u64, at: u64) {
         ("pk".into(), AttributeValue::S(key.clone())),
         ("e".into(), AttributeValue::L(vector)),
     ]);
-    write_with_retries(node, "t", &key, &Action::Put(item)).await;
+    write_with_retries(node, "t", &key, &Action::Put(item.into())).await;
 }
 
 /// Waits until these are all keys of the index, in order of their distance from zero.

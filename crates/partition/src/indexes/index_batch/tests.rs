@@ -113,7 +113,8 @@ fn an_entry_moves_with_its_attribute_and_shows_the_projection() {
     pair.start();
     let mut whole = put(1, "a");
     let crate::Action::Put(item) = &mut whole.action else { unreachable!() };
-    item.extend([("w".to_owned(), text("shown")), ("x".to_owned(), text("not"))]);
+    std::sync::Arc::make_mut(item)
+        .extend([("w".to_owned(), text("shown")), ("x".to_owned(), text("not"))]);
     pair.table.done(&whole);
     pair.take(pair.feed(Position(0), pair.end()));
     let [(_, image)] = pair.held().into_iter().collect::<Vec<_>>().try_into().unwrap();

@@ -91,7 +91,7 @@ fn writes() -> Vec<Write> {
     let update = || Update::parse("SET #n = :v", &mut placeholders()).unwrap();
     let returns = |old, new, old_on_failure| Returns { old, new, old_on_failure };
     vec![
-        Write { returns: returns(true, false, false), ..write(Action::Put(item("a"))) },
+        Write { returns: returns(true, false, false), ..write(Action::Put(item("a").into())) },
         Write { returns: returns(false, true, false), ..write(Action::Update(update())) },
         Write { returns: returns(false, false, true), ..write(Action::UpdateExisting(update())) },
         write(Action::Delete),

@@ -61,7 +61,7 @@ fn item(key: u32, Value(value): Value) -> Item {
 pub fn write(number: u32, new: State, form: Form) -> Write {
     let action = match (new, form) {
         (None, _) => Action::Delete,
-        (Some(value), Form::Put) => Action::Put(item(number, value)),
+        (Some(value), Form::Put) => Action::Put(item(number, value).into()),
         (Some(value), Form::Update) => {
             let update = Update::parse("SET v = :v", &mut placeholders(Some(value)));
             Action::Update(update.expect("the expression is valid"))

@@ -209,7 +209,7 @@ async fn expired_items_and_those_that_an_index_refuses_are_not_written() {
     let put_number = async |key: &str, name: &str, number: u64| {
         let number = AttributeValue::N(Number::parse(&number.to_string()).unwrap());
         let item = [("pk".to_owned(), AttributeValue::S(key.into())), (name.to_owned(), number)];
-        write_with_retries(node, "t", key, &Action::Put(Item::from(item))).await;
+        write_with_retries(node, "t", key, &Action::Put(Item::from(item).into())).await;
     };
     let past_s = node.now_ms() / 1000 - 60;
     enable_recovery(node).await;
@@ -248,7 +248,7 @@ async fn a_live_item_gets_an_expired_state_only_once_time_to_live_is_disabled() 
         ("due".to_owned(), AttributeValue::N(Number::parse(&past_s.to_string()).unwrap())),
     ]);
     enable_recovery(node).await;
-    write_with_retries(node, "t", "a", &Action::Put(old)).await;
+    write_with_retries(node, "t", "a", &Action::Put(old.into())).await;
     let to_ms = moment(node).await;
     write(node, "a=renewed").await;
     let request = between(to_ms, moment(node).await);
