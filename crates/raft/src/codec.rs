@@ -8,7 +8,8 @@
 //! Tested by round trips and by arbitrary bytes.
 
 use crate::types::{
-    Config, Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote, log_id,
+    Config, Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote, command_bytes,
+    log_id,
 };
 use bytes::Bytes;
 use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
@@ -201,10 +202,7 @@ pub fn get_stored_membership(reader: &mut Reader<'_>) -> Result<StoredMembership
 fn new_buffer(entries: &[Entry]) -> Vec<u8> {
     /// Enough for the integer fields of a message or an entry, unless they are very large.
     const FIELD_BYTES: usize = 24;
-    let bytes = |entry: &Entry| match &entry.payload {
-        EntryPayload::Normal(Payload(bytes)) => FIELD_BYTES + bytes.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => FIELD_BYTES,
-    };
+    let bytes = |entry: &Entry| FIELD_BYTES + command_bytes(entry);
     let mut out = Vec::with_capacity(FIELD_BYTES + entries.iter().map(bytes).sum::<usize>());
     out.push(FORMAT);
     out

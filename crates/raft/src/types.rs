@@ -74,3 +74,11 @@ pub(crate) type ServerMetrics =
 pub fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(CommittedLeader::new(term), index)
 }
+
+/// The size of an entry's command; 0 for other entries.
+pub(crate) fn command_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(Payload(bytes)) => bytes.len(),
+        openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
+    }
+}

@@ -132,8 +132,8 @@ impl Network for PeerNetwork {
         message: Bytes,
         timeout: Duration,
     ) -> NetworkFuture<'_, Bytes> {
+        let message = envelope(group, &message);
         Box::pin(async move {
-            let message = envelope(group, &message);
             self.peers.call(to, Kind::Raft, message, timeout).await.map_err(send_error)
         })
     }

@@ -13,7 +13,7 @@ use super::adaptive_timeout::AdaptiveTimeout;
 use super::{Appended, Links, Network, SendError, SentRange, call, rpc_error};
 use crate::Timing;
 use crate::codec::{AppendResponse, Request, Response, encode_request};
-use crate::types::{Config, LogId, Vote};
+use crate::types::{Config, LogId, Vote, command_bytes};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use meridian_base::{GroupId, NodeId};
@@ -21,9 +21,12 @@ use meridian_runtime as rt;
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::Semaphore;
 
 /// Requests to one member that await their responses.
 const WINDOW: usize = 32;
+/// The size of their entries, which is as much as a link can have in flight.
+const WINDOW_BYTES: usize = 4 << 20;
 
 type Append = AppendEntriesRequest<Config>;
 
@@ -65,8 +68,20 @@ impl Pipeline {
         self: Arc<Self>,
         requests: impl Stream<Item = Append> + Send + 'static,
     ) -> Appended<'static> {
-        let send = move |(number, rpc)| Arc::clone(&self).send(rpc, number == 0);
-        Box::pin(requests.enumerate().map(send).buffered(WINDOW))
+        let window = Arc::new(Semaphore::new(WINDOW_BYTES));
+        let admitted = requests.then(move |rpc| {
+            let bytes = rpc.entries.iter().map(command_bytes).sum::<usize>().min(WINDOW_BYTES);
+            let permit = Arc::clone(&window).acquire_many_owned(bytes as u32);
+            async move { (rpc, permit.await) }
+        });
+        let send = move |(number, (rpc, permit))| {
+            let sent = Arc::clone(&self).send(rpc, number == 0);
+            async move {
+                let _permit = permit;
+                sent.await
+            }
+        };
+        Box::pin(admitted.enumerate().map(send).buffered(WINDOW))
     }
 
     async fn send(
@@ -90,6 +105,7 @@ impl Pipeline {
 
     async fn call(&self, request: Request) -> Result<Response, SendError> {
         let message = Bytes::from(encode_request(&request));
+        drop(request);
         let bytes = message.len();
         let began = rt::now();
         let timeout = self.state().timeout.timeout(bytes) + self.timing.lease();

@@ -59,10 +59,13 @@ use tokio::sync::{mpsc, watch};
 pub const QUEUE_MAX: usize = 4096;
 /// The maximum number of requests in one command.
 const DRAIN_REQUESTS_MAX: usize = 512;
-/// The maximum number of commands in flight. One that is larger than [`STEP_BYTES`] counts as several.
+/// The maximum number of commands in flight.
 const IN_FLIGHT_MAX: usize = 8;
 /// The same limit for a group that spans regions, where each command takes a long round trip.
 const IN_FLIGHT_MAX_WIDE_AREA: usize = 32;
+/// No further command is proposed while those in flight have this many bytes of mutations. Each byte is in memory
+/// several times: in the evaluator, in the log, and in the message to each follower.
+const IN_FLIGHT_BYTES_MAX: usize = 4 * STEP_BYTES;
 /// Backoff between attempts to propose `Begin`, which a leader without a quorum rejects
 /// immediately.
 const BEGIN_BACKOFF: Duration = Duration::from_millis(20);
@@ -113,7 +116,7 @@ enum Completed {
     Batch {
         incarnation: Incarnation,
         sequence: Sequence,
-        weight: usize,
+        bytes: usize,
         responses: Responses,
         result: Result<Proposed, ProposeError>,
     },
@@ -127,8 +130,8 @@ struct Pipeline {
     state: State,
     incarnation: Incarnation,
     in_flight: InFlight,
-    /// What the batches in flight count towards [`IN_FLIGHT_MAX`].
-    in_flight_weight: usize,
+    /// The size of the mutations in flight.
+    in_flight_bytes: usize,
     responses: Responses,
     settled: watch::Sender<Settled>,
     /// The earliest time at which the pipeline proposes `Begin` again.
@@ -161,7 +164,7 @@ impl Pipeline {
             state: State::Following,
             incarnation: Incarnation(0),
             in_flight: FuturesOrdered::new(),
-            in_flight_weight: 0,
+            in_flight_bytes: 0,
             responses: Responses::default(),
             settled: watch::Sender::new(Settled::default()),
             begin_at: rt::now(),
@@ -176,18 +179,13 @@ impl Pipeline {
 
     async fn run(mut self) {
         let mut leadership = self.options.group.watch();
-        let in_flight_max = if self.options.group.spans_regions() {
-            IN_FLIGHT_MAX_WIDE_AREA
-        } else {
-            IN_FLIGHT_MAX
-        };
         loop {
             self.follow_leadership().await;
             self.report_parked();
             let accepts_work = match self.state {
                 State::Following => true,
                 State::Beginning { .. } => false,
-                State::Leading { .. } => self.in_flight_weight < in_flight_max,
+                State::Leading { .. } => self.has_room(),
             };
             if let Some(remainder) = self.remainder.take_if(|_| accepts_work) {
                 // The replica's other tasks, such as its heartbeats, share this thread.
@@ -244,6 +242,13 @@ impl Pipeline {
                 }
             }
         }
+    }
+
+    /// Whether another command may be proposed.
+    fn has_room(&self) -> bool {
+        let is_wide_area = self.options.group.spans_regions();
+        let commands_max = if is_wide_area { IN_FLIGHT_MAX_WIDE_AREA } else { IN_FLIGHT_MAX };
+        self.in_flight.len() < commands_max && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX
     }
 
     /// Responds to all waiting work after the replica has stopped.
@@ -340,8 +345,8 @@ impl Pipeline {
                     self.on_begin_completed(term, floor, &result);
                 }
             }
-            Completed::Batch { incarnation, sequence, weight, responses, result } => {
-                self.in_flight_weight -= weight;
+            Completed::Batch { incarnation, sequence, bytes, responses, result } => {
+                self.in_flight_bytes -= bytes;
                 let refused = refusal_of(&result);
                 match refused {
                     None if incarnation == self.incarnation => {
@@ -463,9 +468,9 @@ impl Pipeline {
         {
             self.evaluate_notes();
         }
-        let weight = (self.options.evaluator.open_bytes() / STEP_BYTES).max(1);
+        let bytes = self.options.evaluator.open_bytes();
         let Some(sealed) = self.options.evaluator.seal(self.options.clock.now_ms()) else { return };
-        self.in_flight_weight += weight;
+        self.in_flight_bytes += bytes;
         let responses = std::mem::take(&mut self.responses);
         let incarnation = self.incarnation;
         let sequence = sealed.sequence;
@@ -476,7 +481,7 @@ impl Pipeline {
                 Ok(proposal) => Proposal::wait(proposal).await,
                 Err(error) => Err(error),
             };
-            Completed::Batch { incarnation, sequence, weight, responses, result }
+            Completed::Batch { incarnation, sequence, bytes, responses, result }
         }));
     }
 

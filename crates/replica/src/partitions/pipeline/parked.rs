@@ -1,6 +1,6 @@
 //! Merges parked changes when they are due, and reports whether any remain.
 
-use super::{IN_FLIGHT_MAX, Pipeline, State};
+use super::{Pipeline, State};
 use meridian_runtime as rt;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ impl Pipeline {
         match self.options.evaluator.unpark(now_ms) {
             Ok(sequence) => {
                 self.unparked = sequence.or(self.unparked);
-                if self.options.evaluator.is_full() && self.in_flight_weight < IN_FLIGHT_MAX {
+                if self.options.evaluator.is_full() && self.has_room() {
                     self.unpark_at = rt::now();
                 }
                 self.seal().await;
