@@ -16,19 +16,22 @@ use crate::error::LogError;
 use crate::lazy_wakeups::LazyWakeups;
 use crate::log::{Completion, Durability, NodeLog};
 use crate::types::{Config, Entry, LogId, Vote, log_id};
+use futures_util::{Stream, stream};
 use meridian_base::codec::DecodeError;
 use meridian_base::{GroupId, NodeId};
 use meridian_storage::{Location, LogRecord, Purged, RecoveredEntry, RecoveredGroup};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// The bytes of entries that one read returns to replication.
-const READ_BYTES_MAX: usize = 1024 * 1024;
+/// The bytes of entries that one read returns to replication, or to the state machine.
+pub(crate) const READ_BYTES_MAX: usize = 1024 * 1024;
+/// The bytes of entries that openraft gets for each range that it will apply. It queues up to 1,024 ranges.
+const PREFETCH_BYTES_MAX: usize = 16 * 1024;
 
 struct Slot {
     term: u64,
@@ -265,6 +268,16 @@ impl GroupLog {
         Ok(())
     }
 
+    /// Returns the entry for which [`GroupLog::entries_stream`] has returned this one.
+    pub(crate) fn load(&self, entry: Entry) -> io::Result<Entry> {
+        if !matches!(entry.payload, EntryPayload::Blank) {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index;
+        let stored = self.read(index, index + 1, usize::MAX)?.pop();
+        stored.ok_or_else(|| io::Error::other("the replica is closed"))
+    }
+
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
@@ -319,6 +332,31 @@ impl RaftLogReader<Config> for GroupLog {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, READ_BYTES_MAX)
+    }
+
+    /// openraft holds all committed entries in memory until it applies them, however far the replica is behind. Blank
+    /// entries therefore stand in for all but a few small ones, until the state machine [loads](GroupLog::load) them.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
+        let (start, end) = bounds(&range);
+        let mut index = self.index();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for log_index in start..end {
+            if let Some(cached) = index.cache.get(log_index)
+                && bytes + cached.bytes <= PREFETCH_BYTES_MAX
+            {
+                bytes += cached.bytes;
+                entries.push(Ok(cached.entry.clone()));
+                continue;
+            }
+            let Some(slot) = index.slot(log_index) else { break };
+            let log_id = log_id(slot.term, log_index);
+            entries.push(Ok(Entry { log_id, payload: EntryPayload::Blank }));
+        }
+        stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -37,5 +37,4 @@ pub use group::voter_change::VoterChange;
 pub use group::{
     Group, GroupOptions, GroupStatus, GroupWatch, OpenError, Proposal, ProposeError, Proposed,
 };
-pub use openraft;
 pub use timing::Timing;

@@ -6,12 +6,14 @@
 //! - A snapshot covers exactly the applied position that its header names.
 //! - [`Machine::durable`] never reports an entry that a crash could remove from the engine.
 //!
-//! Tested by the group tests and every simulation seed.
+//! Tested below, by the group tests and every simulation seed.
 
 use crate::codec::{get_stored_membership, put_stored_membership};
+use crate::group_log::{GroupLog, READ_BYTES_MAX};
 use crate::snapshot::{Chunks, GroupSnapshot, SnapshotData};
 use crate::types::{
-    Config, LogId, MachineResponse, Membership, Payload, SnapshotMeta, StoredMembership, log_id,
+    Config, LogId, MachineResponse, Membership, Payload, SnapshotMeta, StoredMembership,
+    command_bytes, log_id,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -137,6 +139,7 @@ struct Inner {
 #[derive(Clone)]
 pub struct Machine {
     group: GroupId,
+    log: GroupLog,
     inner: Arc<Mutex<Inner>>,
     durable: Arc<watch::Sender<Option<LogIndex>>>,
 }
@@ -147,10 +150,10 @@ fn io_error(error: MachineError) -> io::Error {
 
 impl Machine {
     /// Wraps a state machine.
-    pub fn new(group: GroupId, inner: Box<dyn StateMachine>) -> Self {
+    pub(crate) fn new(group: GroupId, log: GroupLog, inner: Box<dyn StateMachine>) -> Self {
         let durable = Arc::new(watch::Sender::new(None));
         let inner = Inner { machine: inner, closed: false };
-        Machine { group, inner: Arc::new(Mutex::new(inner)), durable }
+        Machine { group, log, inner: Arc::new(Mutex::new(inner)), durable }
     }
 
     /// The last entry that has been persisted in the engine since the replica was opened. openraft's snapshot position
@@ -189,14 +192,29 @@ impl Machine {
         self.lock().machine.applied().decode()
     }
 
+    /// Takes entries until they have the size of one read.
+    fn load_batch(
+        &self,
+        entries: &mut impl Iterator<Item = io::Result<EntryResponder<Config>>>,
+    ) -> io::Result<Vec<EntryResponder<Config>>> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        while bytes < READ_BYTES_MAX
+            && let Some(next) = entries.next()
+        {
+            let (entry, responder) = next?;
+            let entry = self.log.load(entry)?;
+            bytes += command_bytes(&entry);
+            batch.push((entry, responder));
+        }
+        Ok(batch)
+    }
+
     /// Whether a batch is so small that a switch to another thread would cost more than applying it, and cannot block.
     fn can_apply_inline(&self, batch: &[EntryResponder<Config>]) -> bool {
-        let bytes = |(entry, _): &EntryResponder<Config>| match &entry.payload {
-            EntryPayload::Normal(Payload(bytes)) => bytes.len(),
-            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-        };
         batch.len() <= INLINE_ENTRIES_MAX
-            && batch.iter().map(bytes).sum::<usize>() <= INLINE_BYTES_MAX
+            && batch.iter().map(|(entry, _)| command_bytes(entry)).sum::<usize>()
+                <= INLINE_BYTES_MAX
             && self.inner.try_lock().is_ok_and(|inner| !inner.machine.may_wait())
     }
 
@@ -254,18 +272,21 @@ impl RaftStateMachine<Config> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<Config>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut batches = entries.ready_chunks(APPLY_ENTRIES_MAX);
+        let mut chunks = entries.ready_chunks(APPLY_ENTRIES_MAX);
         // openraft asks for at least one entry, and may still do so after the log has been closed.
         let mut outcome = Err(io::Error::other("the replica is closed"));
-        while let Some(batch) = batches.next().await {
+        while let Some(chunk) = chunks.next().await {
             outcome = Ok(());
-            let batch = batch.into_iter().collect::<Result<Vec<_>, _>>()?;
-            rt::intercept(rt::Point::Apply(self.group)).await;
-            if self.can_apply_inline(&batch) {
-                self.apply_batch(batch)?;
-            } else {
-                let machine = self.clone();
-                rt::blocking(move || machine.apply_batch(batch)).await?;
+            let mut rest = chunk.into_iter();
+            while !rest.as_slice().is_empty() {
+                let batch = self.load_batch(&mut rest)?;
+                rt::intercept(rt::Point::Apply(self.group)).await;
+                if self.can_apply_inline(&batch) {
+                    self.apply_batch(batch)?;
+                } else {
+                    let machine = self.clone();
+                    rt::blocking(move || machine.apply_batch(batch)).await?;
+                }
             }
         }
         outcome
@@ -316,5 +337,53 @@ impl RaftSnapshotBuilder<Config> for Machine {
         let snapshot = snapshot.await?.ok_or_else(nothing_applied_error)?;
         self.record_durable(&snapshot.meta);
         Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::tests::Journal;
+    use crate::log::{LogOptions, NodeLog};
+    use crate::types::Entry;
+    use futures_util::stream;
+    use meridian_storage::{RealDisk, SegmentedLog};
+    use openraft::RaftLogReader;
+    use openraft::storage::RaftLogStorageExt;
+
+    fn open_log(dir: &tempfile::TempDir) -> GroupLog {
+        let disk = Arc::new(RealDisk::open(dir.path()).unwrap());
+        let (log, found) = SegmentedLog::open(disk, Default::default()).unwrap();
+        let fatal = Arc::new(|reason| panic!("{reason}"));
+        let log = NodeLog::start(log, found, LogOptions { fatal, simulated_sync: None });
+        let recovered = log.recovered_state(GroupId::Region.to_u64());
+        GroupLog::open(GroupId::Region, log, recovered).unwrap()
+    }
+
+    /// A closed log returns no entries for work that openraft had queued. After a success, openraft would assert
+    /// that they were applied.
+    #[tokio::test]
+    async fn applying_an_empty_range_of_a_closed_log_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = Machine::new(GroupId::Region, open_log(&dir), Box::<Journal>::default());
+        assert!(machine.apply(stream::empty()).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_long_range_is_applied_without_being_in_memory_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open_log(&dir);
+        let commands = Vec::from_iter((0..20).map(|n| Bytes::from(vec![n; 400_000])));
+        let entry = |(index, command): (u64, &Bytes)| Entry {
+            log_id: log_id(1, index),
+            payload: EntryPayload::Normal(Payload(command.clone())),
+        };
+        log.blocking_append(Vec::from_iter((0..).zip(&commands).map(entry))).await.unwrap();
+        let entries: Vec<_> = log.entries_stream(0..20).await.map(Result::unwrap).collect().await;
+        assert_eq!(entries.iter().map(command_bytes).sum::<usize>(), 0);
+        let journal = Journal::default();
+        let mut machine = Machine::new(GroupId::Region, log, Box::new(journal.clone()));
+        machine.apply(stream::iter(entries).map(|entry| Ok((entry, None)))).await.unwrap();
+        assert!(journal.chunks().unwrap().map(Result::unwrap).eq(commands));
     }
 }

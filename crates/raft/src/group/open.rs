@@ -72,7 +72,7 @@ impl Group {
         let recovered = log.recovered_state(group.to_u64());
         let node_log = log.clone();
         let log = GroupLog::open(group, log, recovered)?;
-        let machine = Machine::new(group, machine);
+        let machine = Machine::new(group, log.clone(), machine);
         let durable = machine.durable();
         let (position, _) = machine.position()?;
         let applied = position.map(|id| id.index);

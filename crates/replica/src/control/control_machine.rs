@@ -228,20 +228,7 @@ impl<S: ControlState> StateMachine for ControlMachine<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_raft::machine::Machine;
-    use meridian_raft::openraft::storage::RaftStateMachine;
     use meridian_storage::MemoryEngine;
-
-    /// A closed log returns no entries for work that openraft had queued. After a success, openraft would assert
-    /// that they were applied.
-    #[tokio::test]
-    async fn applying_an_empty_range_of_a_closed_log_fails() {
-        let engine = Arc::new(MemoryEngine::volatile());
-        let (machine, _) =
-            ControlMachine::<region::RegionState>::open(GroupId::Region, engine).unwrap();
-        let mut machine = Machine::new(GroupId::Region, Box::new(machine));
-        assert!(machine.apply(futures_util::stream::empty()).await.is_err());
-    }
 
     /// Nodes of different releases exchange snapshots, so the sample never changes.
     #[test]
