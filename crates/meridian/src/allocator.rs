@@ -2,14 +2,20 @@
 //!
 //! mimalloc returns freed memory to the kernel after a delay. With its default of several seconds, a node that streams
 //! data, as in a restore, holds more than twice the memory that it uses.
+//!
+//! Tested below, and under a memory limit by `tests/operations/node/test_large_items.py`.
 
 use mimalloc::sys::{
     mi_option_allow_thp, mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_t,
 };
 use std::ffi::c_long;
+use std::time::Duration;
+use std::{io, thread};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const PURGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Each option that differs from its default, with the environment variable that overrides it.
 const OPTIONS: [(mi_option_t, c_long, &str); 3] = [
@@ -28,6 +34,18 @@ pub fn configure() {
             mimalloc::option_set(option, value);
         }
     }
+}
+
+/// Starts a thread that returns freed memory once its delay has passed. mimalloc itself checks that only after about
+/// 10,000 allocations, which with large items are gigabytes.
+pub fn start_purging() -> io::Result<()> {
+    thread::Builder::new().name("allocator".to_owned()).spawn(|| {
+        loop {
+            thread::sleep(PURGE_INTERVAL);
+            mimalloc::collect(false);
+        }
+    })?;
+    Ok(())
 }
 
 #[cfg(test)]

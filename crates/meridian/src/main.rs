@@ -70,8 +70,11 @@ fn main() -> ExitCode {
 
 /// Prepares the process for any command.
 fn initialize(cli: &Cli) -> anyhow::Result<tokio::runtime::Runtime> {
-    let runtime =
-        threads::start(workload_of(&cli.command), meridian_server::listener::record_idle_thread)?;
+    let workload = workload_of(&cli.command);
+    let runtime = threads::start(workload, meridian_server::listener::record_idle_thread)?;
+    if matches!(workload, Workload::Node | Workload::Server) {
+        allocator::start_purging()?;
+    }
     // A signal handler can be installed only inside the runtime.
     runtime.block_on(async {
         meridian_client::signals::exit_on_termination_as_process_one()?;
