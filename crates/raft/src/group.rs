@@ -61,7 +61,7 @@ type ProposalReceiver = openraft::alias::OneshotReceiverOf<Config, ClientWriteRe
 
 /// How long [`Group::purge_log`] waits for the engine.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A larger command would not fit into a peer message. Proposers stay far below this.
+/// A larger command would not fit into a message to release 0.6.0. Proposers stay far below this.
 const COMMAND_BYTES_MAX: usize = 60 << 20;
 
 /// The reason why a proposal has no result.

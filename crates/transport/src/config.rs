@@ -22,8 +22,9 @@ use crate::protocol::Protocols;
 use crate::simulated::SimulatedNetwork;
 use crate::{Secret, Starts, Switch};
 
-/// Largest payload of a message, and largest chunk of a transfer.
-pub(crate) const PAYLOAD_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Largest payload of a message, and largest chunk of a transfer. It holds the largest entry that a Raft log accepts,
+/// which release 0.6.0 could store but not send.
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 98 * 1024 * 1024;
 /// Largest frame that is decoded: one payload of the largest size with its envelope.
 pub(crate) const FRAME_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + 64 * 1024;
 /// Requests of one session that are handled at the same time.

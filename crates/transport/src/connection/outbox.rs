@@ -56,7 +56,7 @@ pub(crate) enum Outgoing {
 impl Outgoing {
     fn queued_bytes(&self) -> u32 {
         match self {
-            // Payloads were checked against PAYLOAD_BYTES_MAX, half of the queue's size, before they were queued.
+            // Payloads were checked against PAYLOAD_BYTES_MAX, less than the queue's size, before they were queued.
             Outgoing::Message { payload, .. } => {
                 u32::try_from(payload.len()).unwrap_or(u32::MAX).saturating_add(ENVELOPE_BYTES)
             }
