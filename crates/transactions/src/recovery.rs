@@ -19,7 +19,8 @@ use futures_util::future::join_all;
 use meridian_control::feature_level::Feature;
 use meridian_partition::layout;
 use meridian_partition::transact::{
-    Decision, Participant, Transact, TransactId, TransactRef, TransactResponse, Unfinished,
+    Abandoned, Decision, Participant, Transact, TransactId, TransactRef, TransactResponse,
+    Unfinished,
 };
 use meridian_replica::context::NodeContext;
 use meridian_replica::items::allowance::ALLOWANCE_MAX;
@@ -112,19 +113,19 @@ impl Recovery {
         })
     }
 
-    /// Selects the transactions whose coordinators have run out of time. An intent does not name its coordinator, so the
-    /// loss of any node ends the allowance that a start time includes.
-    fn overdue(&mut self, held: &[TransactRef], now_ms: u64, timeout_ms: u64) -> Vec<TransactRef> {
+    /// Selects the transactions whose coordinators have run out of time. Only one with large items gets the allowance that
+    /// its start time includes. An intent does not name its coordinator, so the loss of any node ends the allowance.
+    fn overdue(&mut self, abandoned: &Abandoned, now_ms: u64, timeout_ms: u64) -> Vec<TransactRef> {
         let timeout = Duration::from_millis(timeout_ms);
         let before_ms = now_ms.saturating_sub(timeout_ms);
         let known = std::mem::take(&mut self.held_since);
         let mut overdue = Vec::new();
-        for transaction in held {
+        for transaction in &abandoned.held {
             let since = known.get(&transaction.id).copied().unwrap_or_else(rt::now);
             self.held_since.insert(transaction.id, since);
-            if transaction.began_ms < before_ms
-                || (since.elapsed() > timeout && self.has_lost_node(timeout))
-            {
+            let has_allowance =
+                || abandoned.large.contains(&transaction.id) && !self.has_lost_node(timeout);
+            if transaction.began_ms < before_ms || (since.elapsed() > timeout && !has_allowance()) {
                 overdue.push(*transaction);
             }
         }
@@ -144,7 +145,7 @@ impl Recovery {
         let committed_timeout_ms = COMMITTED_TIMEOUT_MS.min(timeout_ms);
         let before =
             if is_closing { u64::MAX } else { now_ms.saturating_sub(committed_timeout_ms) };
-        let overdue = self.overdue(&abandoned.held, now_ms, timeout_ms);
+        let overdue = self.overdue(&abandoned, now_ms, timeout_ms);
         let mut attempts = Vec::new();
         for unfinished in abandoned.unfinished.iter().filter(|one| one.at_ms < before) {
             attempts.push(self.finish(unfinished).boxed());

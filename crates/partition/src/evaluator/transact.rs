@@ -226,6 +226,8 @@ impl Evaluator {
             .intents
             .values()
             .filter(|intent| intent.transaction.began_ms < before_ms);
+        let large = old.clone().filter(|intent| intent.is_large());
+        let large = large.map(|intent| intent.transaction.id).collect();
         let prepared: BTreeMap<TransactId, TransactRef> =
             old.map(|intent| (intent.transaction.id, intent.transaction)).collect();
         let old =
@@ -237,7 +239,7 @@ impl Evaluator {
             Unfinished { id, at_ms, participants }
         });
         let unfinished = unfinished.collect();
-        Abandoned { held: prepared.into_values().collect(), unfinished }
+        Abandoned { held: prepared.into_values().collect(), large, unfinished }
     }
 
     pub(super) fn read_only_response(

@@ -30,6 +30,7 @@ use crate::record::Image;
 use crate::request::{Done, Refusal, Write};
 use meridian_base::{Hlc, PartitionId, Position, TableId, Version};
 use meridian_model::LazyItem;
+use std::collections::BTreeSet;
 
 /// How long after its start a transaction can be committed. It exceeds the deadline of every request.
 pub const COMMIT_MS_MAX: u64 = 30_000;
@@ -245,6 +246,13 @@ pub struct Intent {
     pub token: Option<Token>,
 }
 
+impl Intent {
+    pub(crate) fn is_large(&self) -> bool {
+        const LARGE_ITEM_BYTES: u64 = 64 << 10;
+        matches!(self.intended, IntendedWrite::NewState(Some((_, bytes))) if bytes >= LARGE_ITEM_BYTES)
+    }
+}
+
 /// The commit or abort of a transaction, as its home partition stores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
@@ -277,6 +285,8 @@ pub struct DecisionRecord {
 pub struct Abandoned {
     /// Transactions that have intents in this partition.
     pub held: Vec<TransactRef>,
+    /// Those of them that write a large item here, and so may be slow to prepare.
+    pub large: BTreeSet<TransactId>,
     /// Transactions that were committed here and may not be resolved on all participants.
     pub unfinished: Vec<Unfinished>,
 }

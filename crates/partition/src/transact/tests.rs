@@ -75,6 +75,14 @@ fn what_is_held_is_not_written_and_not_shown() {
 }
 
 #[test]
+fn only_the_intents_of_large_items_are_reported_as_large() {
+    let mut leader = Leader::new(1);
+    prepare(&mut leader, 5, vec![put(1, "small")]);
+    prepare(&mut leader, 6, vec![put(2, "small"), put(3, &"x".repeat(100_000))]);
+    assert_eq!(leader.evaluator.abandoned_transactions(u64::MAX).large, [TransactId(6)].into());
+}
+
+#[test]
 fn all_actions_count_and_each_is_reported() {
     let mut leader = Leader::new(1);
     leader.done(&put(1, "a"));
