@@ -378,7 +378,7 @@ def check_small_requests(run):
 
 
 @pytest.mark.root
-@pytest.mark.soak(minutes=6)
+@pytest.mark.soak(minutes=8)
 def test_every_feature_works_on_large_items(program, folder, held, memory_mib=512, items=260, readers=16):
     """As old images, the default number of `items` exceeds the largest entry that a Raft log accepts."""
     run = Run(program, folder, held, memory_mib)
