@@ -67,12 +67,15 @@ impl Departure {
     pub(super) fn of_new_request(socket: &ClientSocket) -> Self {
         Departure { socket: socket.clone(), counts_from: Instant::now() + REQUEST_AGE_MIN }
     }
+
+    pub(super) fn has_happened(&self) -> bool {
+        Instant::now() >= self.counts_from && self.socket.is_closed()
+    }
 }
 
 /// Whether the client of a request no longer waits for the response.
 pub fn has_client_left(head: &Parts) -> bool {
-    let Some(departure) = head.extensions.get::<Departure>() else { return false };
-    Instant::now() >= departure.counts_from && departure.socket.is_closed()
+    head.extensions.get::<Departure>().is_some_and(Departure::has_happened)
 }
 
 /// Returns once [`has_client_left`] is true.

@@ -1,8 +1,11 @@
-//! Bounds the processor time of clients' TLS handshakes.
+//! Bounds the processor time of clients' new connections.
 //!
 //! A handshake costs as much as ten requests, and clients reconnect whenever a request times out. Each step of a
 //! handshake therefore waits for a turn, and keeps the turn until every other ready task has run. Handshakes thus get
 //! the time that requests leave, and at least one step in each round of the scheduler.
+//!
+//! A connection without TLS takes one turn of its own kind before its first request. A saturated process would otherwise
+//! spend all its time on connections whose clients have already left.
 //!
 //! # Invariants
 //!
@@ -28,6 +31,11 @@ impl Handshakes {
     /// Handshakes occupy at most half of the cores.
     pub(super) fn new(cores: usize) -> Self {
         Handshakes(Mutex::new(Turns { free: (cores / 2).max(1), waiting: VecDeque::new() }))
+    }
+
+    /// The turns of connections without TLS, which cost a fraction of a handshake.
+    pub(super) fn plain(cores: usize) -> Self {
+        Handshakes(Mutex::new(Turns { free: (4 * cores).max(8), waiting: VecDeque::new() }))
     }
 
     fn turns(&self) -> MutexGuard<'_, Turns> {

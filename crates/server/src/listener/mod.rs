@@ -225,7 +225,10 @@ impl HttpServer {
         let (alive, connections) = mpsc::channel(1);
         let tracker = ConnectionTracker::new(limits);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let handshakes = Arc::new(Handshakes::new(cores));
+        let handshakes = Arc::new(NewConnections {
+            encrypted: Handshakes::new(cores),
+            plain: Handshakes::plain(cores),
+        });
         let handler = Arc::clone(&first.handler);
         let has_memory = Arc::new(move || handler.has_memory());
         let resources = Resources { tracker: Arc::clone(&tracker), has_memory };
@@ -277,10 +280,16 @@ impl Drop for HttpServer {
     }
 }
 
+/// The turns that new connections take.
+struct NewConnections {
+    encrypted: Handshakes,
+    plain: Handshakes,
+}
+
 struct Serving<A> {
     handler: Arc<A>,
     encryption: Option<Encryption>,
-    handshakes: Arc<Handshakes>,
+    handshakes: Arc<NewConnections>,
     limits: ListenLimits,
     stage: watch::Receiver<Stage>,
     /// Each connection holds a clone, so the channel closes with the last connection.
@@ -335,12 +344,12 @@ async fn await_eviction(eviction: oneshot::Receiver<()>) {
     }
 }
 
-/// Waits for the first byte of a connection, and completes the TLS handshake if that byte begins one. Returns `None`
-/// after a failure or a timeout.
+/// Waits for the turn of a new connection, and completes the TLS handshake if its first byte begins one. Returns `None`
+/// after a failure or a timeout, or if the client has left.
 async fn open(
     stream: SwitchedIo<TcpStream>,
     encryption: Option<&Encryption>,
-    handshakes: &Handshakes,
+    handshakes: &NewConnections,
     limits: &ListenLimits,
     remote: SocketAddr,
 ) -> Option<(TlsIo, ClientSocket)> {
@@ -349,10 +358,12 @@ async fn open(
             == TLS_HANDSHAKE;
     let socket = ClientSocket::new(stream);
     let (Some(encryption), true) = (encryption, is_handshake) else {
+        let departure = Departure::of_new_request(&socket);
+        handshakes.plain.run(async {}, || departure.has_happened()).await?;
         return Some((MaybeTls::Plain(socket.clone()), socket));
     };
     let handshake = tls::accept(socket.clone(), encryption.tls.https());
-    let handshake = Box::pin(handshakes.run(handshake, || socket.is_closed()));
+    let handshake = Box::pin(handshakes.encrypted.run(handshake, || socket.is_closed()));
     let result = tokio::time::timeout(limits.head, handshake).await;
     match result {
         Ok(None) => None,

@@ -12,6 +12,7 @@ pub(super) struct Paths {
     pub(super) arrived: Notify,
     pub(super) go_on: Notify,
     pub(super) left: Notify,
+    requests: std::sync::atomic::AtomicUsize,
 }
 
 impl HttpHandler for Paths {
@@ -21,6 +22,7 @@ impl HttpHandler for Paths {
         caller: Caller,
         connection_auth: &ConnectionAuth,
     ) -> HttpResponse {
+        self.requests.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         match request.uri().clone().path() {
             "/panic" => panic!("as the test asks"),
             "/wait" => {
@@ -106,6 +108,28 @@ async fn a_client_that_has_said_everything_is_answered() {
     arrived.await.expect("the request was dropped");
     paths.go_on.notify_one();
     assert!(read_until(&mut stream, "waited").await.ends_with("waited"));
+}
+
+#[tokio::test]
+async fn a_busy_server_skips_new_connections_whose_clients_have_left() {
+    let (server, paths) = plain().await;
+    for _ in 0..100 {
+        let mut stream = std::net::TcpStream::connect(server.local()).unwrap();
+        std::io::Write::write_all(&mut stream, get("/one").as_bytes()).unwrap();
+    }
+    let busy = tokio::spawn(async {
+        for _ in 0..8 {
+            std::thread::sleep(Duration::from_millis(120));
+            tokio::task::yield_now().await;
+        }
+    });
+    busy.await.unwrap();
+    let mut stream = TcpStream::connect(server.local()).await.unwrap();
+    stream.write_all(get("/two").as_bytes()).await.unwrap();
+    assert!(read_until(&mut stream, "/two").await.starts_with("HTTP/1.1 200"));
+    let served = paths.requests.load(std::sync::atomic::Ordering::Relaxed);
+    let cores = std::thread::available_parallelism().unwrap().get();
+    assert!(served <= 16 * cores.max(2), "{served} requests were served");
 }
 
 #[tokio::test]
