@@ -62,10 +62,10 @@ async fn payloads_up_to_the_limit_pass_and_larger_ones_are_refused() {
     assert!(call(Kind::Item, largest.clone()).await.unwrap() == largest);
     let larger = Bytes::from(vec![1; PAYLOAD_BYTES_MAX + 1]);
     let Err(CallError::Refused(reason)) = call(Kind::Item, larger).await else { panic!() };
-    assert!(reason.contains("67108865 bytes exceeds"), "{reason}");
+    assert!(reason.contains("102760449 bytes exceeds"), "{reason}");
     let size = Bytes::from((PAYLOAD_BYTES_MAX + 1).to_string());
     let Err(CallError::Refused(reason)) = call(Kind::Replicate, size).await else { panic!() };
-    assert!(reason.contains("a response of 67108865 bytes"), "{reason}");
+    assert!(reason.contains("a response of 102760449 bytes"), "{reason}");
     assert_eq!(call(Kind::Item, Bytes::from("still")).await.unwrap(), "still");
 }
 
