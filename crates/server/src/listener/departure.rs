@@ -65,7 +65,11 @@ pub(super) struct Departure {
 
 impl Departure {
     pub(super) fn of_new_request(socket: &ClientSocket) -> Self {
-        Departure { socket: socket.clone(), counts_from: Instant::now() + REQUEST_AGE_MIN }
+        Departure::of_request_since(socket, Instant::now())
+    }
+
+    pub(super) fn of_request_since(socket: &ClientSocket, since: Instant) -> Self {
+        Departure { socket: socket.clone(), counts_from: since + REQUEST_AGE_MIN }
     }
 
     pub(super) fn has_happened(&self) -> bool {

@@ -27,6 +27,7 @@ use activity::{Activity, ConnectionStatus, Watch, WatchedIo};
 use bytes::Bytes;
 use departure::{ClientSocket, Departure};
 use exhaustion::Resources;
+use futures_util::FutureExt;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use handshakes::Handshakes;
@@ -47,7 +48,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, coop};
+use tokio::time::Instant;
 use unauthenticated::ConnectionTracker;
 
 pub use deferred_writes::record_idle_thread;
@@ -315,11 +317,20 @@ async fn accept<A: HttpHandler>(
     mut serving: Serving<A>,
 ) {
     let at_limit = metrics::counter!("meridian_http_connection_limit_reached_total");
+    // Since when the kernel's queue has not been empty. A connection may have waited in it for that long.
+    let mut queued_since = Instant::now();
     loop {
         at_limit.increment(u64::from(tracker.is_at_limit()));
         let next = async {
             tracker.space().await;
-            acceptor.accept().await
+            coop::consume_budget().await;
+            let mut accepting = pin!(acceptor.accept());
+            if let Some(queued) = coop::unconstrained(accepting.as_mut()).now_or_never() {
+                return queued;
+            }
+            let arrived = accepting.await;
+            queued_since = Instant::now();
+            arrived
         };
         let (stream, remote) = tokio::select! {
             next = next => next,
@@ -327,7 +338,7 @@ async fn accept<A: HttpHandler>(
             _ = serving.stage.wait_for(|stage| *stage >= Stage::Closed) => return,
         };
         let (connection_auth, eviction) = tracker.enter(remote.ip().to_canonical());
-        let connection = serve(serving.clone(), stream, remote, connection_auth);
+        let connection = serve(serving.clone(), stream, remote, queued_since, connection_auth);
         tokio::spawn(async move {
             tokio::select! {
                 () = connection => {}
@@ -352,14 +363,19 @@ async fn open(
     handshakes: &NewConnections,
     limits: &ListenLimits,
     remote: SocketAddr,
+    queued_since: Instant,
 ) -> Option<(TlsIo, ClientSocket)> {
     let is_handshake = encryption.is_some()
         && tokio::time::timeout(limits.idle, stream.first_byte()).await.ok()?.ok()??
             == TLS_HANDSHAKE;
     let socket = ClientSocket::new(stream);
     let (Some(encryption), true) = (encryption, is_handshake) else {
-        let departure = Departure::of_new_request(&socket);
+        let departure = Departure::of_request_since(&socket, queued_since);
         handshakes.plain.run(async {}, || departure.has_happened()).await?;
+        // If the turn was free, the state of the socket is known only now.
+        if departure.has_happened() {
+            return None;
+        }
         return Some((MaybeTls::Plain(socket.clone()), socket));
     };
     let handshake = tls::accept(socket.clone(), encryption.tls.https());
@@ -389,12 +405,13 @@ async fn serve<A: HttpHandler>(
     serving: Serving<A>,
     stream: SwitchedIo<TcpStream>,
     remote: SocketAddr,
+    queued_since: Instant,
     connection_auth: ConnectionAuth,
 ) {
     let Serving { handler, encryption, handshakes, limits, mut stage, alive } = serving;
     let opened = tokio::select! {
         biased;
-        opened = open(stream, encryption.as_ref(), &handshakes, &limits, remote) => opened,
+        opened = open(stream, encryption.as_ref(), &handshakes, &limits, remote, queued_since) => opened,
         // The client has not sent a request yet, so none is lost.
         _ = stage.wait_for(|stage| *stage >= Stage::Finishing) => None,
     };
