@@ -125,7 +125,11 @@ impl Recovery {
             self.held_since.insert(transaction.id, since);
             let has_allowance =
                 || abandoned.large.contains(&transaction.id) && !self.has_lost_node(timeout);
-            if transaction.began_ms < before_ms || (since.elapsed() > timeout && !has_allowance()) {
+            let mut began_ms = transaction.began_ms;
+            if since.elapsed() > timeout && !has_allowance() {
+                began_ms = began_ms.saturating_sub(ALLOWANCE_MAX.as_millis() as u64);
+            }
+            if began_ms < before_ms {
                 overdue.push(*transaction);
             }
         }
