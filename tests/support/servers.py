@@ -175,9 +175,8 @@ def servers_of(
     homes = [region for region in regions for _ in range(sizes[region])]
     count = len(homes)
     addresses = [f"127.0.0.1:{port}" for port in free_ports(3 * count + 2)]
-    clients, admins, peers, (listen, listen_admin) = (
-        addresses[at : at + count] for at in range(0, len(addresses), count)
-    )
+    clients, admins, peers = (addresses[at : at + count] for at in range(0, 3 * count, count))
+    listen, listen_admin = addresses[-2:]
     servers = []
     for at in range(count):
         settings = f"""{shared}
