@@ -4,3 +4,4 @@
 
 mod api_tests;
 mod cluster_tests;
+mod legacy;
