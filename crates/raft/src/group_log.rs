@@ -58,6 +58,21 @@ impl Index {
         }
     }
 
+    /// Compares log indexes, because log ids are ordered by term first, and a shorter log can end in a higher term.
+    fn ends_before(&self, id: LogId) -> bool {
+        self.last().is_none_or(|last| last.index < id.index)
+    }
+
+    /// Whether the log has entries that contradict a committed entry. Terms never decrease along a log, so an earlier
+    /// entry of a higher term contradicts it too.
+    fn conflicts_with(&mut self, committed: LogId) -> bool {
+        if self.ends_before(committed) {
+            return self.last() > Some(committed);
+        }
+        let term = committed.committed_leader_id().term;
+        self.slot(committed.index).is_some_and(|slot| slot.term != term)
+    }
+
     fn slot(&mut self, index: u64) -> Option<&mut Slot> {
         let offset = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.slots.get_mut(offset)
@@ -174,13 +189,15 @@ impl GroupLog {
     }
 
     /// Discards the log if it conflicts with the state machine's `applied` entry, which can happen after a rebuild from
-    /// a peer. The conflicting entries were never committed. A consistent log is left unchanged.
+    /// a peer, or after a crash between the installation of a snapshot and the purge. The conflicting entries were never
+    /// committed. A consistent log is left unchanged.
+    ///
+    /// openraft 0.10.2 purges a log that ends before `applied` only if its last term is not higher.
     pub async fn discard_conflicting(&self, applied: Option<LogId>) {
         let Some(applied) = applied else { return };
         let from = {
             let mut index = self.index();
-            let term = applied.committed_leader_id().term;
-            if index.slot(applied.index).is_none_or(|slot| slot.term == term) {
+            if !index.conflicts_with(applied) {
                 return;
             }
             let from = index.first;
@@ -474,7 +491,7 @@ impl RaftLogStorage<Config> for GroupLog {
                 index.purged.is_none_or(|purged| purged.index <= id.index),
                 "the purge point must not decrease"
             );
-            let is_beyond_last = index.last() < Some(id);
+            let is_beyond_last = index.ends_before(id);
             index.purge_to(id.index);
             index.purged = Some(id);
             is_beyond_last

@@ -11,6 +11,7 @@ use crate::snapshot::Chunks;
 use crate::timing::Timing;
 use crate::types::{Entry, Membership, Vote, log_id};
 use meridian_storage::{RealDisk, SegmentedLog};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Mutex;
@@ -389,6 +390,66 @@ async fn a_snapshot_is_acknowledged_only_when_the_log_has_recorded_it() {
     one.add_learner(NodeId(2)).await.unwrap();
     until("a snapshot is installed", || !wires.installs.lock().unwrap().is_empty()).await;
     assert!(wires.installs.lock().unwrap()[0] >= SLOW_SYNC);
+}
+
+/// The log of a follower in term 4 that ends at log index 2, with uncommitted entries of term 3. Its syncs are slow.
+async fn log_with_tail_of_term_3(dir: &Path) -> (NodeLog, GroupLog) {
+    let disk = RealDisk::open(dir).unwrap();
+    let (log, found) = SegmentedLog::open(Arc::new(disk), Default::default()).unwrap();
+    let fatal = Arc::new(|reason: String| panic!("{reason}"));
+    let slow_sync: Arc<dyn Fn() -> Duration + Send + Sync> = Arc::new(|| SLOW_SYNC);
+    let options = WriterOptions { fatal, simulated_sync: Some(slow_sync) };
+    let node_log = NodeLog::start(log, found, options);
+    let recovered = node_log.recovered_state(GroupId::Region.to_u64());
+    let mut log = GroupLog::open(GroupId::Region, node_log.clone(), recovered).unwrap();
+    log.save_vote(&Vote::new_committed(4, 2)).await.unwrap();
+    let ids = [log_id(1, 0), log_id(3, 1), log_id(3, 2)];
+    let entries = ids.map(|log_id| Entry { log_id, payload: openraft::EntryPayload::Blank });
+    log.blocking_append(entries).await.unwrap();
+    (node_log, log)
+}
+
+/// The replica crashed after it had installed the snapshot, and before it had purged its log.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shorter_tail_of_a_higher_term_is_discarded_when_the_replica_opens() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node_log, log) = log_with_tail_of_term_3(dir.path()).await;
+    log.close_for_sleep().await.unwrap();
+    let machine = Journal::default();
+    machine.shared.lock().unwrap().1.at = Some((2, meridian_base::LogIndex(10)));
+    let options = GroupOptions {
+        node: NodeId(1),
+        group: GroupId::Region,
+        log: node_log,
+        network: Arc::new(Wires::default()),
+        machine: Box::new(machine),
+        timing: Timing::REGIONAL,
+    };
+    let group = Group::open(options).await.unwrap();
+    assert_eq!(group.log_bounds(), (Some(log_id(2, 10)), Some(log_id(2, 10))));
+
+    append_voters(&group, 11, &[(5, &[1, 2])]).await;
+    assert_eq!(group.log_bounds().1, Some(log_id(5, 11)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shorter_tail_of_a_higher_term_is_purged_durably() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_node_log, mut log) = log_with_tail_of_term_3(dir.path()).await;
+    let began = meridian_runtime::now();
+    log.purge(log_id(2, 10)).await.unwrap();
+    assert!(began.elapsed() >= SLOW_SYNC, "the purge did not wait for a sync");
+    assert_eq!(log.last(), Some(log_id(2, 10)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn entries_of_a_higher_term_after_the_applied_entry_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_node_log, mut log) = log_with_tail_of_term_3(dir.path()).await;
+    log.discard_conflicting(Some(log_id(1, 0))).await;
+    log.purge(log_id(1, 0)).await.unwrap();
+    log.discard_conflicting(Some(log_id(1, 0))).await;
+    assert_eq!(log.last(), Some(log_id(3, 2)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
