@@ -1,15 +1,17 @@
 //! The one reader of the files that operators name: configuration, secrets, keys, certificates, policies, scenarios and
 //! reports. It defines their size limits, which `docs/reference/input-limits.md` states.
 //!
-//! It accepts what editors and shells on Windows produce: CRLF, a byte order mark, and UTF-16.
+//! It accepts what editors and shells on Windows produce: CRLF, and UTF-8 or UTF-16 with a byte order mark.
 //!
 //! # Invariants
 //!
 //! - An error never quotes the content, which may be a secret.
 //! - A regular file over its limit is not read. A pipe or a device is read only until it exceeds the limit.
-//! - A legacy code page is refused, not guessed.
+//! - An encoding is never guessed. A file without a byte order mark is UTF-8, or is refused.
 //!
 //! Tested below, and for each kind of file by `tests/operations/node/test_host.py`.
+
+pub mod saved_forms;
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -21,9 +23,6 @@ pub const FILE_BYTES_MAX: u64 = 4 << 20;
 pub const PLAN_BYTES_MAX: u64 = 512 << 10;
 /// The limit of a file that Meridian wrote, such as a report, which grows with the number of tables and trials.
 pub const GENERATED_BYTES_MAX: u64 = 128 << 20;
-const BYTE_ORDER_MARK: char = '\u{feff}';
-/// What `copy a+b` of `cmd.exe` appends.
-const END_OF_FILE_MARK: char = '\u{1a}';
 
 /// Reads a text file of at most [`FILE_BYTES_MAX`]; see [`decode`].
 pub fn read(file: impl AsRef<Path>) -> io::Result<String> {
@@ -55,40 +54,24 @@ pub fn too_large_error(bytes_max: u64) -> io::Error {
     io::Error::new(ErrorKind::FileTooLarge, format!("it is larger than the limit of {limit}"))
 }
 
-/// Decodes UTF-8 or UTF-16 to text with LF line endings and without byte order marks.
+/// Decodes UTF-8, or the encoding that a byte order mark names, to text with LF line endings.
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
-    let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err(invalid_data_error("it is UTF-32"));
-        }
-        // Without a byte order mark, the zero byte of an ASCII character shows the order.
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(bytes, u16::from_be_bytes)?,
-        _ => utf8(bytes)?,
-    };
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // ASCII text in these encodings decodes without an error, and would silently change a secret.
     if text.contains('\0') {
-        return Err(invalid_data_error("it contains zero bytes, so it is binary or partly UTF-16"));
+        return Err(invalid_data_error(
+            "it contains NUL characters, so it is UTF-16 without a byte order mark, UTF-32 or binary",
+        ));
     }
-    // Concatenated files have a byte order mark at the start of each part.
-    let lines = text.trim_end_matches(END_OF_FILE_MARK).split_inclusive('\n');
-    let lines = lines.map(|line| line.trim_start_matches(BYTE_ORDER_MARK));
-    Ok(lines.map(|line| line.replace("\r\n", "\n")).collect())
-}
-
-fn utf8(bytes: &[u8]) -> io::Result<String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let line =
-            bytes.iter().take(error.valid_up_to()).filter(|byte| **byte == b'\n').count() + 1;
-        invalid_data_error(&format!("line {line} is in another encoding, such as Windows-1252"))
-    })
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    text.ok()
-        .filter(|_| rest.is_empty())
-        .ok_or_else(|| invalid_data_error("it is not valid UTF-16"))
+    if is_malformed {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        let line = valid.matches('\n').count() + 1;
+        return Err(invalid_data_error(&format!(
+            "line {line} is not valid {}, so it is damaged or in another encoding, such as Windows-1252",
+            encoding.name()
+        )));
+    }
+    Ok(text.replace("\r\n", "\n"))
 }
 
 fn invalid_data_error(reason: &str) -> io::Error {
@@ -103,28 +86,23 @@ mod tests {
 
     #[test]
     fn every_form_gives_the_same_text() {
-        let windows = TEXT.replace('\n', "\r\n");
-        let concatenated = format!("\u{feff}{}\u{1a}", windows.replacen('\n', "\n\u{feff}", 1));
-        for text in [TEXT, &windows, &format!("\u{feff}{windows}"), &concatenated] {
-            assert_eq!(decode(text.as_bytes()).unwrap(), TEXT, "{text:?}");
-            for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
-                assert_eq!(decode(&bytes).unwrap(), TEXT, "{bytes:?}");
-            }
+        for bytes in saved_forms::accepted(TEXT) {
+            assert_eq!(decode(&bytes).unwrap(), TEXT, "{bytes:?}");
         }
         assert_eq!(decode(b"").unwrap(), "");
     }
 
     #[test]
     fn what_would_have_to_be_guessed_is_refused() {
-        for (bytes, reason) in [
-            (&b"hush\nZ\xfcrich"[..], "line 2 is in another encoding"),
-            (b"\xff\xfe\0\0h\0\0\0", "UTF-32"),
-            (b"\xff\xfeh\0u", "not valid UTF-16"),
-            (b"\xff\xfe\0\xd8", "not valid UTF-16"),
-            (b"hush\nm\0o\0r\0e\0", "partly UTF-16"),
-        ] {
-            let error = decode(bytes).unwrap_err().to_string();
+        let mut forms = saved_forms::refused("hush\nZürich");
+        forms.extend([
+            (b"hush\nZ\xfcrich".to_vec(), "line 2 is not valid UTF-8"),
+            (b"\xff\xfeh\0u".to_vec(), "not valid UTF-16LE"),
+            (b"\xfe\xff\xd8\0".to_vec(), "not valid UTF-16BE"),
+            (b"hush\nm\0o\0r\0e\0".to_vec(), "NUL"),
+        ]);
+        for (bytes, reason) in forms {
+            let error = decode(&bytes).unwrap_err().to_string();
             assert!(error.contains(reason) && error.ends_with("save it as UTF-8"), "{error}");
             assert!(!error.contains("hush"), "{error}");
         }

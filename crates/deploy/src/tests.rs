@@ -3,6 +3,7 @@
 use crate::layout::Layout;
 use crate::render::{NextStep, Summary, render};
 use meridian_client::cluster_file::Cluster;
+use meridian_client::operator_file::saved_forms;
 use meridian_client::tls::{Authority, Holder, Part, Tls, TlsFiles};
 use meridian_config::{NodeConfig, RouterConfig};
 use meridian_stores::Stores;
@@ -103,6 +104,28 @@ fn names(directory: &Path) -> String {
         entries.map(|e| e.unwrap().file_name().into_string().unwrap()).collect();
     names.sort();
     names.join(" ")
+}
+
+#[test]
+fn a_topology_is_read_or_refused_however_it_was_saved() {
+    let text = format!("# Zürich\n{SMALL}");
+    let site = Site::new();
+    site.render(&text);
+    let expected = site.files();
+    let file = site.folder.path().join("topology.toml");
+    let render_bytes = |bytes: Vec<u8>| {
+        fs::write(&file, bytes).unwrap();
+        render(&file, &site.folder.path().join("out"), false, &Stores)
+    };
+    for bytes in saved_forms::accepted(&text) {
+        render_bytes(bytes).unwrap();
+        assert!(site.files() == expected);
+    }
+    for (bytes, cause) in saved_forms::refused(&text) {
+        let error = format!("{:#}", render_bytes(bytes).unwrap_err());
+        assert!(error.contains("topology.toml") && error.contains(cause), "{error}");
+        assert!(site.files() == expected);
+    }
 }
 
 #[test]

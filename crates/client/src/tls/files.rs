@@ -13,6 +13,9 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::Path;
 
+/// The first word of a PEM section in UTF-16 and in UTF-32, in either byte order.
+const WIDE_BEGINNINGS: [&str; 2] = ["B\0E\0G\0I\0N", "B\0\0\0E\0\0\0G\0\0\0I\0\0\0N"];
+
 /// Reads the certificates of a file, in order. A file without any is an error.
 pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     certificates_in(read(file)?)
@@ -79,9 +82,12 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
         operator_file::read_bytes(file, operator_file::FILE_BYTES_MAX).map_err(unreadable)?;
     match operator_file::decode(&bytes) {
         Ok(text) if text.is_empty() => Err("is empty".to_owned()),
-        Ok(text) if text.contains("-----BEGIN ") => Ok(text.into_bytes()),
-        // The PEM parser would silently skip the sections that are in UTF-16.
-        Err(error) if contains_text(&bytes, "B\0E\0G\0I\0N") => Err(unreadable(error)),
+        // A chain that was joined from several files has a byte order mark before each, and the PEM parser would silently
+        // skip such a section. It would also skip one that is in UTF-16 or UTF-32.
+        Ok(text) if text.contains("-----BEGIN ") => Ok(text.replace('\u{feff}', "").into_bytes()),
+        Err(error) if WIDE_BEGINNINGS.iter().any(|begin| contains_text(&bytes, begin)) => {
+            Err(unreadable(error))
+        }
         // DER, or PEM with comments in a legacy code page.
         Ok(_) | Err(_) => Ok(bytes),
     }
@@ -89,4 +95,27 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
 
 fn contains_text(bytes: &[u8], text: &str) -> bool {
     bytes.windows(text.len()).any(|part| part == text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator_file::saved_forms;
+
+    const SECTION: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn no_section_of_a_chain_is_skipped_because_of_its_encoding() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in saved_forms::accepted(SECTION) {
+            std::fs::write(file.path(), bytes.repeat(2)).unwrap();
+            assert_eq!(read(file.path()).unwrap(), SECTION.repeat(2).into_bytes());
+        }
+        for (bytes, cause) in saved_forms::refused(SECTION) {
+            if bytes.contains(&0) {
+                std::fs::write(file.path(), bytes).unwrap();
+                assert!(read(file.path()).unwrap_err().contains(cause), "{cause}");
+            }
+        }
+    }
 }

@@ -330,6 +330,24 @@ mod tests {
     }
 
     #[test]
+    fn a_scenario_is_read_or_refused_however_it_was_saved() {
+        use meridian_client::operator_file::saved_forms;
+        let text = "description = 'Zürich'\n[[step]]\nat = '9s'\naction = 'fail'\n";
+        let expected = format!("{:?}", parse(text, "mine").unwrap());
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("mine.toml");
+        for bytes in saved_forms::accepted(text) {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(format!("{:?}", read(&file).unwrap()), expected);
+        }
+        for (bytes, cause) in saved_forms::refused(text) {
+            std::fs::write(&file, bytes).unwrap();
+            let error = format!("{:#}", read(&file).unwrap_err());
+            assert!(error.contains("mine.toml") && error.contains(cause), "{error}");
+        }
+    }
+
+    #[test]
     fn table_steps_are_parsed() {
         for (step, routing, label) in [
             ("action = 'move-table'\nregion = 'a'", Routing::Move, "table move"),

@@ -279,4 +279,29 @@ mod tests {
             assert_eq!(error, "it is larger than the limit of 20 KiB");
         }
     }
+
+    #[test]
+    fn a_policy_is_read_or_refused_however_it_was_saved() {
+        let text = r#"{
+  "Version": "2012-10-17",
+  "Statement": {
+    "Effect": "Deny",
+    "Action": "dynamodb:*",
+    "Resource": "*",
+    "Condition": {"ForAnyValue:StringEquals": {"dynamodb:LeadingKeys": "Zürich"}}
+  }
+}
+"#;
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("policy.json");
+        for bytes in operator_file::saved_forms::accepted(text) {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(read_policy(&file).unwrap(), text);
+        }
+        for (bytes, cause) in operator_file::saved_forms::refused(text) {
+            std::fs::write(&file, bytes).unwrap();
+            let error = read_policy(&file).unwrap_err().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
 }
