@@ -6,55 +6,23 @@ use meridian_client::readable::excerpt;
 use meridian_control::rpo_limit::RpoLimit;
 
 /// A thousand years. Adding a much longer duration to the current time would overflow.
-const SECONDS_MAX: f64 = 1000.0 * 365.0 * 86_400.0;
-
-/// The spellings of each unit, and its length in seconds.
-const UNITS: [(&[&str], f64); 7] = [
-    (&["us"], 1e-6),
-    (&["ms"], 1e-3),
-    (&["s", "sec", "secs", "second", "seconds"], 1.0),
-    (&["m", "min", "mins", "minute", "minutes"], 60.0),
-    (&["h", "hour", "hours"], 3600.0),
-    (&["d", "day", "days"], 86_400.0),
-    (&["w", "week", "weeks"], 604_800.0),
-];
+const DURATION_MAX: Duration = Duration::from_hours(1000 * 365 * 24);
+/// With more digits, the terms can add up to exactly 2^64 seconds, at which humantime panics.
+const DIGITS_MAX: usize = 11;
 
 /// Parses a duration such as `60ms`, `1.5s`, `10 s`, `1m30s`, `2 hours`, `7d` or `0`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let trimmed = text.trim();
-    if trimmed == "0" {
-        return Ok(Duration::ZERO);
+    let refusal =
+        |problem: &str| format!("{} {problem}; write 60ms, 5s, 2m, 1h30m or 7d", excerpt(text));
+    if text.matches(char::is_numeric).count() > DIGITS_MAX {
+        return Err(refusal("has too many digits"));
     }
-    let seconds = term_seconds(trimmed).or_else(|| sum_seconds(trimmed));
-    let problem = match seconds {
-        Some(seconds) if seconds <= SECONDS_MAX => return Ok(Duration::from_secs_f64(seconds)),
-        Some(_) => "is longer than 1,000 years",
-        None => "is not a duration",
-    };
-    Err(format!("{} {problem}; write 60ms, 5s, 2m, 1h30m or 7d", excerpt(text)))
-}
-
-/// One number with its unit.
-fn term_seconds(text: &str) -> Option<f64> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let unit = &text[number.len()..];
-    let (_, seconds) = UNITS.iter().find(|(spellings, _)| spellings.contains(&unit))?;
-    let value: f64 = number.trim().parse().ok()?;
-    (value >= 0.0).then_some(value * seconds)
-}
-
-/// Several terms, each of which ends with the letters of its unit.
-fn sum_seconds(text: &str) -> Option<f64> {
-    let mut rest = text;
-    let mut sum = 0.0;
-    loop {
-        let from_unit = rest.trim_start_matches(|it: char| !it.is_alphabetic());
-        let after = from_unit.trim_start_matches(char::is_alphabetic);
-        sum += term_seconds(&rest[..rest.len() - after.len()])?;
-        if after.is_empty() {
-            return Some(sum);
-        }
-        rest = after;
+    match humantime::parse_duration(text.trim()) {
+        // humantime reads `10M` as ten months, although its author may mean minutes.
+        Ok(_) if text.contains('M') => Err(refusal("has the ambiguous unit M")),
+        Ok(duration) if duration > DURATION_MAX => Err(refusal("is longer than 1,000 years")),
+        Ok(duration) => Ok(duration),
+        Err(_) => Err(refusal("is not a duration")),
     }
 }
 
@@ -67,17 +35,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_have_units() {
-        assert_eq!(parse_duration("60ms").unwrap(), Duration::from_millis(60));
-        assert_eq!(parse_duration("1.5s").unwrap(), Duration::from_millis(1500));
-        assert_eq!(parse_duration("2m").unwrap(), Duration::from_secs(120));
-        assert_eq!(parse_duration("0").unwrap(), Duration::ZERO);
-        for text in ["1m30s", "1m 30s", "90 s", "1.5 minutes", "9e1s", "+90s"] {
-            assert_eq!(parse_duration(text), Ok(Duration::from_secs(90)), "{text}");
+    fn each_spelling_has_its_meaning() {
+        for (text, ms) in [
+            ("0", 0),
+            ("0s", 0),
+            ("2000us", 2),
+            ("60ms", 60),
+            ("0.2s", 200),
+            ("1.5s", 1_500),
+            ("60s", 60_000),
+            (" 90 s ", 90_000),
+            ("1m30s", 90_000),
+            ("1m 30s", 90_000),
+            ("1.5 minutes", 90_000),
+            ("2m", 120_000),
+            ("1h", 3_600_000),
+            ("1h30m", 5_400_000),
+            ("2 hours", 7_200_000),
+            ("1d", 86_400_000),
+            ("7d", 604_800_000),
+            ("1w", 604_800_000),
+            ("90d", 7_776_000_000),
+        ] {
+            assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for bad in ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1e19s", "1e99d"]
+    }
+
+    #[test]
+    fn an_invalid_duration_is_refused_with_the_valid_forms() {
+        let overflow = "18446744073709551615s 1000ms";
+        for bad in
+            ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1001y", overflow]
         {
-            assert!(parse_duration(bad).is_err_and(|reason| reason.contains("5s")), "{bad}");
+            assert!(parse_duration(bad).is_err_and(|reason| reason.contains("1h30m")), "{bad}");
         }
     }
 }

@@ -6,8 +6,7 @@
 //!
 //! Tested below.
 
-use std::time::UNIX_EPOCH;
-
+use chrono::{DateTime, Datelike as _};
 use meridian_client::now_ms;
 
 use crate::cli::durations::parse_duration;
@@ -15,6 +14,10 @@ use crate::cli::durations::parse_duration;
 /// A number of 12 digits or more is refused, because it is a date without dashes, or is in milliseconds.
 const SECONDS_END: u64 = 100_000_000_000;
 const DAY_MS: u64 = 86_400_000;
+/// Later times cannot be printed.
+const YEAR_MAX: i32 = 9999;
+/// `%#z` is `Z`, or an offset such as `+01:00`, `+0100` or `+01`.
+const CLOCK_FORMATS: [&str; 4] = ["%FT%T%.f%#z", "%F %T%.f%#z", "%FT%R%#z", "%F %R%#z"];
 const FORMS: &str = "write an age such as 10m or \"2h ago\", a time such as 2026-11-28T07:30:59Z (Z is UTC), \
                      \"2026-11-28 07:30 UTC\" or 2026-11-28T08:30:59+01:00, a date, or whole seconds since 1970";
 
@@ -48,40 +51,18 @@ fn time_ms(text: &str, now_ms: u64) -> Option<u64> {
 }
 
 fn date_ms(text: &str) -> Option<u64> {
-    utc_ms(text, "00:00:00")
+    clock_time_ms(&format!("{text}T00:00Z"))
 }
 
 /// A date, a time of day with or without seconds, and a zone.
 fn clock_time_ms(text: &str) -> Option<u64> {
-    let text = text.to_ascii_uppercase();
-    let (date, rest) = text.split_once(['T', ' '])?;
-    let zone = rest.trim_start_matches(|it: char| it.is_ascii_digit() || it == ':' || it == '.');
-    let clock = &rest[..rest.len() - zone.len()];
-    let seconds = if clock.len() == "07:30".len() { ":00" } else { "" };
-    let local_ms = utc_ms(date, &format!("{clock}{seconds}"))?;
-    match zone.trim_start() {
-        "Z" | "UTC" | "GMT" => Some(local_ms),
-        zone => match zone.split_at_checked(1)? {
-            ("+", offset) => local_ms.checked_sub(offset_ms(offset)?),
-            ("-", offset) => local_ms.checked_add(offset_ms(offset)?),
-            _ => None,
-        },
-    }
-}
-
-/// `01:00`, `0100` or `01`.
-fn offset_ms(text: &str) -> Option<u64> {
-    let (hours, rest) = text.split_at_checked(2)?;
-    let minutes = if rest.is_empty() { "00" } else { rest.strip_prefix(':').unwrap_or(rest) };
-    utc_ms("1970-01-01", &format!("{hours}:{minutes}:00"))
-}
-
-fn utc_ms(date: &str, clock: &str) -> Option<u64> {
-    if date.len() != "1970-01-01".len() {
+    let text = text.to_ascii_uppercase().replace("UTC", "Z").replace("GMT", "Z");
+    let time =
+        CLOCK_FORMATS.iter().find_map(|format| DateTime::parse_from_str(&text, format).ok())?;
+    if time.year() > YEAR_MAX {
         return None;
     }
-    let time = humantime::parse_rfc3339(&format!("{date}T{clock}Z")).ok()?;
-    u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+    u64::try_from(time.timestamp_millis()).ok()
 }
 
 #[cfg(test)]
@@ -106,6 +87,9 @@ mod tests {
         ] {
             assert_eq!(parse_time_ms(text), Ok(ms), "{text}");
         }
+        for text in ["2026-11-28 07:30 UTC", "2026-11-28T07:30Z", "2026-11-28 07:30 GMT"] {
+            assert_eq!(parse_time_ms(text), Ok(ms - 59_000), "{text}");
+        }
         assert_eq!(parse_time_ms("2026-11-28T07:30:59.250Z"), Ok(ms + 250));
         assert_eq!(parse_time_ms("2026-11-28T08:30:59.250+01:00"), Ok(ms + 250));
     }
@@ -115,6 +99,7 @@ mod tests {
         for text in ["10m", "10m ago", "10 minutes ago", "9m60s"] {
             assert_eq!(time_ms(text, 1_000_000), Some(400_000), "{text}");
         }
+        assert_eq!(time_ms("2h ago", 7_200_007), Some(7));
         assert_eq!(time_ms("now", 7), Some(7));
     }
 
@@ -137,6 +122,9 @@ mod tests {
             "202701311200",
             "2026-11-28 07:30:59 CET",
             "2026-11-28T07:30:59",
+            "2026-02-30",
+            "26-11-28",
+            "+12026-11-28",
             "2026-11-28T07:30:59Z+01:00",
             "2026-11-28T07:30:59+25:00",
             "1970-01-01T00:30:00+01:00",
