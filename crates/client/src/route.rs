@@ -10,18 +10,20 @@
 use crate::aws_profile::Environment;
 use crate::proxy::{ProxyVariables, invalid_proxy_error};
 use crate::tls::{MaybeTls, Trust};
+use bytes::Bytes;
 use http::{HeaderValue, Request, Uri, header};
+use http_body_util::Empty;
+use hyper::client::conn::http1;
 use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::TokioIo;
 use rustix::net::sockopt;
 use std::io;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// AWS's NAT gateways and load balancers drop a connection that is idle for 350 s, as during a long Lambda invocation.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-const TUNNEL_RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 pub(crate) struct Route {
     /// `host:port`.
@@ -117,30 +119,41 @@ impl Proxy {
 
     async fn connect(&self, tunnel: Option<&str>) -> io::Result<MaybeTls<TcpStream>> {
         let stream = connect_kept_alive(&self.address).await?;
-        let mut stream = if self.is_encrypted {
+        let stream = if self.is_encrypted {
             Trust::of_process()?.encrypt(stream, &self.address).await?
         } else {
             MaybeTls::Plain(stream)
         };
-        let Some(target) = tunnel else { return Ok(stream) };
-        let mut request = format!("CONNECT {target} HTTP/1.1\r\nhost: {target}\r\n");
-        let authorization = self.authorization.as_ref().and_then(|it| it.to_str().ok());
-        request.extend(authorization.map(|value| format!("proxy-authorization: {value}\r\n")));
-        stream.write_all(format!("{request}\r\n").as_bytes()).await?;
-        stream.flush().await?;
-        // Nothing follows a successful response until the client begins the handshake.
-        let mut head = Vec::new();
-        while !head.windows(4).any(|bytes| bytes == b"\r\n\r\n") {
-            if head.len() > TUNNEL_RESPONSE_BYTES_MAX || stream.read_buf(&mut head).await? == 0 {
-                return Err(io::Error::other("no valid response to CONNECT"));
+        match tunnel {
+            Some(target) => self.open_tunnel(stream, target).await,
+            None => Ok(stream),
+        }
+    }
+
+    /// This does not use hyper-util's `Tunnel`, whose error omits the status with which a proxy refuses.
+    async fn open_tunnel(
+        &self,
+        stream: MaybeTls<TcpStream>,
+        target: &str,
+    ) -> io::Result<MaybeTls<TcpStream>> {
+        let mut request = Request::connect(target).header(header::HOST, target);
+        if let Some(value) = &self.authorization {
+            request = request.header(header::PROXY_AUTHORIZATION, value.clone());
+        }
+        let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        let accepted = async {
+            let response = sender.send_request(request).await.map_err(io::Error::other)?;
+            match response.status().as_u16() {
+                200..300 => Ok(()),
+                status => Err(proxy_refusal_error(status)),
             }
-        }
-        let status =
-            String::from_utf8_lossy(&head).split_whitespace().nth(1).and_then(|it| it.parse().ok());
-        match status.unwrap_or(0) {
-            200..300 => Ok(stream),
-            status => Err(proxy_refusal_error(status)),
-        }
+        };
+        let released = async { connection.without_shutdown().await.map_err(io::Error::other) };
+        // Nothing follows a successful response until the client begins the handshake, so no bytes remain buffered.
+        let ((), parts) = tokio::try_join!(accepted, released)?;
+        Ok(parts.io.into_inner())
     }
 
     fn explain(&self, error: io::Error) -> io::Error {
@@ -169,6 +182,7 @@ async fn connect_kept_alive(address: &str) -> io::Result<TcpStream> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
     #[test]
@@ -240,6 +254,29 @@ mod tests {
                 .to_string()
                 .starts_with(&format!("proxy {address}: status 407")))
         );
+    }
+
+    #[tokio::test]
+    async fn an_accepted_tunnel_carries_bytes_in_both_directions() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let proxy = Proxy { address, is_encrypted: false, authorization: None };
+        let echo = async {
+            let mut socket = listener.accept().await.unwrap().0;
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                assert!(socket.read_buf(&mut head).await.unwrap() > 0);
+            }
+            socket.write_all(b"HTTP/1.0 200 Connection established\r\n\r\n").await.unwrap();
+            let byte = socket.read_u8().await.unwrap();
+            socket.write_u8(byte).await.unwrap();
+        };
+        let client = async {
+            let mut stream = proxy.connect(Some("a.test:443")).await.unwrap();
+            stream.write_u8(7).await.unwrap();
+            stream.read_u8().await.unwrap()
+        };
+        assert_eq!(tokio::join!(client, echo).0, 7);
     }
 
     #[tokio::test]
