@@ -2,6 +2,9 @@
 //!
 //! Tested below.
 
+use anstream::stream::RawStream;
+use anstream::{AutoStream, ColorChoice};
+use anstyle::{AnsiColor, Style};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The number of columns into which the output for people fits.
@@ -183,24 +186,22 @@ pub enum Tone {
 impl Tone {
     /// The text between the escape sequences of this tone.
     pub fn paint(self, text: &str) -> String {
-        let code = match self {
-            Tone::Plain => return text.to_owned(),
-            Tone::Strong => "1",
-            Tone::Dim => "2",
-            Tone::Good => "32",
-            Tone::Warning => "33",
-            Tone::Bad => "1;31",
-            Tone::Command => "36",
+        let style = match self {
+            Tone::Plain => Style::new(),
+            Tone::Strong => Style::new().bold(),
+            Tone::Dim => Style::new().dimmed(),
+            Tone::Good => AnsiColor::Green.on_default(),
+            Tone::Warning => AnsiColor::Yellow.on_default(),
+            Tone::Bad => AnsiColor::Red.on_default().bold(),
+            Tone::Command => AnsiColor::Cyan.on_default(),
         };
-        format!("\x1b[{code}m{text}\x1b[0m")
+        format!("{style}{text}{style:#}")
     }
 }
 
-/// Whether a stream is a terminal, and neither `NO_COLOR` nor `TERM=dumb` forbids colour.
-pub fn has_colour(stream: &impl std::io::IsTerminal) -> bool {
-    stream.is_terminal()
-        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
-        && std::env::var_os("TERM").is_none_or(|value| value != "dumb")
+/// Whether output to a stream has colour. As for the help, that depends on the terminal and on variables such as `NO_COLOR`.
+pub fn has_colour(stream: &impl RawStream) -> bool {
+    AutoStream::choice(stream) != ColorChoice::Never
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! The examples and notes of the commands. In `examples.txt` and `notes.txt`, each paragraph begins
-//! with the name of a command in brackets.
+//! with the name of a command in brackets. A line has at most 98 columns, because the help indents it by two and
+//! would wrap a longer one. A long example continues after a backslash, so that it can be pasted.
 
 const EXAMPLES: &str = include_str!("examples.txt");
 const NOTES: &str = include_str!("notes.txt");
@@ -29,8 +30,8 @@ mod tests {
         for (name, examples) in paragraphs(EXAMPLES) {
             let help = command().try_get_matches_from(name.split(' ').chain(["--help"]));
             let help = help.unwrap_err().to_string();
-            for line in examples.lines() {
-                assert!(help.contains(line), "{name}: {help}");
+            assert!(examples.lines().all(|line| help.contains(line)), "{name}: {help}");
+            for line in examples.replace("\\\n  ", "").lines() {
                 if line.starts_with("# ") || line.starts_with("export ") {
                     continue;
                 }

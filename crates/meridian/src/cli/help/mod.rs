@@ -5,38 +5,27 @@ mod groups;
 mod man;
 #[cfg(test)]
 mod reference;
-mod width;
 
 pub use man::write_pages;
 
 use crate::cli::definition;
 use crate::output;
 use clap::Command;
-use clap::error::ErrorKind;
-use meridian_client::readable::has_colour;
-use meridian_drill::errln;
+use meridian_client::readable::COLUMNS_MAX;
 use std::process::ExitCode;
 
 /// The command line, with the groups, notes and examples in the help of each command.
 pub fn command() -> Command {
     let command = definition()
+        .term_width(COLUMNS_MAX)
         .mut_subcommand("drill", |drill| drill.mut_subcommands(groups::with_flag_groups));
     with_examples(command, "meridian")
 }
 
 /// Prints the help, the version or the usage error with which parsing has ended, and returns the exit status.
 pub fn print(error: &clap::Error) -> ExitCode {
-    let fitted = |has_colour: bool| {
-        let help = error.render();
-        width::fit(&if has_colour { help.ansi().to_string() } else { help.to_string() })
-    };
-    match error.kind() {
-        ErrorKind::DisplayHelp => output::print_line(&fitted(has_colour(&std::io::stdout()))),
-        ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
-            errln!("{}", fitted(has_colour(&std::io::stderr())));
-        }
-        _ => drop(error.print()),
-    }
+    // A closed pipe does not change the exit status.
+    let _ = error.print();
     u8::try_from(error.exit_code()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
