@@ -2,7 +2,8 @@
 //!
 //! # Invariants
 //!
-//! - No line exceeds 100 columns, except for a path or a single argument of a command, which must remain ready to paste.
+//! - No line exceeds 100 columns, except for a path, a single argument of a command or a row of a wide table, which must
+//!   remain ready to paste.
 //!
 //! Tested below, and by the snapshots of the commands.
 
@@ -32,6 +33,14 @@ impl Cell {
 
     fn width(&self) -> usize {
         self.text.chars().count()
+    }
+
+    /// A text that fits keeps its spaces, which may be part of a name or a key.
+    fn lines(&self, width: usize) -> Vec<String> {
+        if (1..=width).contains(&self.width()) && !self.text.contains(char::is_control) {
+            return vec![self.text.clone()];
+        }
+        readable::wrap(&self.text, width)
     }
 }
 
@@ -126,15 +135,24 @@ impl Page {
     pub fn table(&mut self, headings: &[&str], rows: Vec<Vec<Cell>>) -> &mut Page {
         let headings = headings.iter().map(|it| Cell::new(Tone::Dim, it.to_uppercase()));
         let rows = Vec::from_iter(std::iter::once(Vec::from_iter(headings)).chain(rows));
-        let widths = column_widths(&rows);
-        for row in &rows {
+        self.rows(&rows, COLUMNS_MAX)
+    }
+
+    /// Adds a table that has one line for each row, however long. The first row has the headings.
+    pub fn wide_table(&mut self, rows: &[Vec<Cell>]) -> &mut Page {
+        self.rows(rows, usize::MAX)
+    }
+
+    fn rows(&mut self, rows: &[Vec<Cell>], line_width_max: usize) -> &mut Page {
+        let widths = column_widths(rows, line_width_max);
+        for row in rows {
             self.row(row, &widths);
         }
         self
     }
 
     fn row(&mut self, row: &[Cell], widths: &[usize]) {
-        let cells = row.iter().zip(widths).map(|(cell, width)| readable::wrap(&cell.text, *width));
+        let cells = row.iter().zip(widths).map(|(cell, width)| cell.lines(*width));
         let cells = Vec::from_iter(cells);
         for index in 0..cells.iter().map(Vec::len).max().unwrap_or(0) {
             let mut line = Vec::new();
@@ -192,12 +210,12 @@ fn split_before_flags(command: &str) -> Vec<&str> {
 }
 
 /// The first row determines the number of columns.
-fn column_widths(rows: &[Vec<Cell>]) -> Vec<usize> {
+fn column_widths(rows: &[Vec<Cell>], line_width_max: usize) -> Vec<usize> {
     let columns = rows.first().map_or(0, Vec::len);
     let width =
         |column: usize| rows.iter().filter_map(|row| row.get(column).map(Cell::width)).max();
     let mut widths = Vec::from_iter((0..columns).map(|it| width(it).unwrap_or(0).max(1)));
-    let room = COLUMNS_MAX.saturating_sub(COLUMN_GAP.len() * columns.saturating_sub(1));
+    let room = line_width_max.saturating_sub(COLUMN_GAP.len() * columns.saturating_sub(1));
     while widths.iter().sum::<usize>() > room.max(columns) {
         if let Some(widest) = widths.iter_mut().max() {
             *widest -= 1;
@@ -219,6 +237,14 @@ mod tests {
         let text = page.render(false);
         assert!(text.lines().all(|line| line.chars().count() <= COLUMNS_MAX), "{text}");
         assert_eq!(text.matches('x').count(), 2 * 255, "{text}");
+    }
+
+    #[test]
+    fn a_wide_table_keeps_each_cell_whole() {
+        let key = format!("a  {}", "ü".repeat(200));
+        let rows = [["key", "n"], [key.as_str(), "1"]].map(|row| Vec::from(row.map(Cell::plain)));
+        let text = Page::default().wide_table(&rows).render(false);
+        assert_eq!(text, format!("{:203}  n\n{key}  1", "key"));
     }
 
     #[test]

@@ -15,7 +15,8 @@ use serde_json::{Map, Value, json};
 use super::figures::{Rows, show};
 use super::history::{self, REPORT_FILE};
 use super::json::SCHEMA;
-use super::text::aligned;
+use super::text::add_table;
+use crate::cli::page::Page;
 
 /// Shown for what a report does not contain.
 const ABSENT: &str = "-";
@@ -175,14 +176,14 @@ impl Comparison {
             }));
             figures.push(cells);
         }
-        let [first, second] = self.0.each_ref().map(|report| report.file.display());
-        let warnings: String =
-            self.warnings().iter().map(|text| format!("warning: {text}\n")).collect();
-        format!(
-            "first:  {first}\nsecond: {second}\n{warnings}\n{}\n{}",
-            aligned(&facts),
-            aligned(&figures)
-        )
+        let mut page = Page::default();
+        page.path("first:  ", &self.0[0].file).path("second: ", &self.0[1].file);
+        for warning in self.warnings() {
+            page.text(&format!("warning: {warning}"));
+        }
+        add_table(&mut page, &facts);
+        add_table(&mut page, &figures);
+        page.render(false)
     }
 }
 

@@ -205,7 +205,8 @@ impl Report {
     }
 }
 
-fn add_table(page: &mut Page, rows: &[Vec<String>]) {
+/// Adds a table whose first row has the headings, unless it has no other row.
+pub(super) fn add_table(page: &mut Page, rows: &[Vec<String>]) {
     let Some((headings, body)) = rows.split_first().filter(|_| rows.len() > 1) else { return };
     let headings = Vec::from_iter(headings.iter().map(String::as_str));
     let cells = |row: &Vec<String>| Vec::from_iter(row.iter().map(|it| Cell::new(tone_of(it), it)));
@@ -243,27 +244,4 @@ pub(super) fn tone_of(cell: &str) -> Tone {
         "undecided" | "unavailable" | "not measured" => Tone::Warning,
         _ => Tone::Plain,
     }
-}
-
-/// Formats rows as columns. The first column is aligned to the left, and the others to the right.
-pub(super) fn aligned(rows: &[Vec<String>]) -> String {
-    let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let width = |column: usize| {
-        rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.len()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut text = String::new();
-    for row in rows {
-        let cells: Vec<String> =
-            row.iter()
-                .zip(&widths)
-                .enumerate()
-                .map(|(column, (cell, width))| {
-                    if column == 0 { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
-                })
-                .collect();
-        text.push_str(cells.join("  ").trim_end());
-        text.push('\n');
-    }
-    text
 }

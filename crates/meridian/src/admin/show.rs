@@ -2,6 +2,7 @@
 //!
 //! Each list of objects becomes a table with one column per field. Other fields are printed as name and value.
 
+use meridian_drill::cli::page::{Cell, Page};
 use serde_json::{Map, Value};
 
 /// Combines several objects. Lists are concatenated without duplicates, and other fields keep their first value.
@@ -63,19 +64,14 @@ fn table(rows: &[Value]) -> String {
             columns.push(name);
         }
     }
-    let header = columns.iter().map(|name| name.replace('_', " ")).collect();
-    let body = rows.iter().map(|row| {
-        columns.iter().map(|name| row.get(*name).map(cell).unwrap_or_default()).collect()
-    });
-    let lines: Vec<Vec<String>> = std::iter::once(header).chain(body).collect();
-    let width =
-        |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
-    let line = |cells: &Vec<String>| {
-        let padded = cells.iter().zip(&widths).map(|(text, &width)| format!("{text:<width$}"));
-        format!("  {}", padded.collect::<Vec<_>>().join("  ").trim_end())
-    };
-    lines.iter().map(line).collect::<Vec<_>>().join("\n")
+    let mut cells =
+        vec![Vec::from_iter(columns.iter().map(|name| Cell::plain(name.replace('_', " "))))];
+    for row in rows {
+        let texts = columns.iter().map(|name| row.get(*name).map(cell).unwrap_or_default());
+        cells.push(texts.map(Cell::plain).collect());
+    }
+    let table = Page::default().wide_table(&cells).render(false);
+    Vec::from_iter(table.lines().map(|line| format!("  {line}"))).join("\n")
 }
 
 /// Formats a value as the content of one table cell.

@@ -5,7 +5,6 @@ mod text;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::text::aligned;
 use super::*;
 use crate::measure::rpo_rto::{MS, SECOND};
 use crate::workload::record::{CallStatus, ItemRequest, Key, Record, ReportedContent, Write};
@@ -268,10 +267,4 @@ fn a_short_outage_reaches_zero_at_any_phase_although_no_request_failed() {
     }
     let light: Vec<Record> = recorded().into_iter().step_by(50).collect();
     assert!(buckets(&light, &[], 10 * SECOND).iter().all(|one| one.served > 0.0));
-}
-
-#[test]
-fn columns_are_aligned() {
-    let rows = [vec!["a".into(), "10".into()], vec!["long".into(), "7".into()]];
-    assert_eq!(aligned(&rows), "a     10\nlong   7\n");
 }
