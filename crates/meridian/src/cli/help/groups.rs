@@ -3,6 +3,7 @@
 //! Tested below: every command is in a group, and every name in a group exists.
 
 use clap::Command;
+use meridian_client::readable::{COLUMNS_MAX, wrap};
 
 struct Group {
     heading: &'static str,
@@ -55,17 +56,19 @@ const DRILL_FLAGS: [Group; 5] = [
 ];
 
 /// Lists the subcommands in groups, if the command has them. The parser has only one heading for subcommands, so they
-/// are hidden from it and written into its template.
+/// are hidden from it and written into its template, which it does not wrap.
 pub fn with_command_groups(command: Command, name: &str) -> Command {
     let Some(groups) = command_groups(name) else { return command };
     let heading = *command.get_styles().get_header();
     let literal = *command.get_styles().get_literal();
     let width = command.get_subcommands().map(|one| one.get_name().len()).max().unwrap_or_default();
+    let indent = " ".repeat(width + 4);
     let mut list = String::new();
     for group in groups {
         list += &format!("{heading}{}:{heading:#}\n", group.heading);
         for one in group.names.split(' ').filter_map(|name| command.find_subcommand(name)) {
             let about = one.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = wrap(&about, COLUMNS_MAX - indent.len()).join(&format!("\n{indent}"));
             list += &format!("  {literal}{:width$}{literal:#}  {about}\n", one.get_name());
         }
         list.push('\n');
