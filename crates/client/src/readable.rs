@@ -42,25 +42,33 @@ pub fn bytes(value: f64) -> String {
     }
 }
 
-/// A duration in the unit that suits it, from `ms` to `h`.
+/// A measured duration in the unit that suits it, from `ms` to `h`. Only a whole number of units has no decimals, and an
+/// infinite duration is `never`. From 10 ms on, a fraction of a millisecond is rounded up, as in the record of a drill.
 pub fn milliseconds(ms: f64) -> String {
-    match ms.abs() {
-        0.0 => "0 ms".to_owned(),
-        ..10.0 => format!("{ms:.1} ms"),
-        ..1_000.0 => format!("{ms:.0} ms"),
-        ..10_000.0 => format!("{:.1} s", ms / 1e3),
-        ..120_000.0 => format!("{:.0} s", ms / 1e3),
-        ..7_200_000.0 => format!("{:.0} min", ms / 60e3),
-        _ => format!("{:.0} h", ms / 3_600e3),
-    }
+    // A difference of two measurements is not exact.
+    let tenths = (ms * 10.0).round();
+    let ms = if ms.abs() >= 10.0 { (tenths / 10.0).ceil() } else { ms };
+    let (value, decimals, unit) = match ms.abs() {
+        ..1_000.0 => (ms, 1, "ms"),
+        ..10_000.0 => (ms / 1e3, 2, "s"),
+        ..120_000.0 => (ms / 1e3, 1, "s"),
+        ..7_200_000.0 => (ms / 60e3, 1, "min"),
+        ..f64::INFINITY => (ms / 3_600e3, 1, "h"),
+        _ => return "never".to_owned(),
+    };
+    let decimals = if value.fract() == 0.0 { 0 } else { decimals };
+    format!("{value:.decimals$} {unit}")
 }
 
-/// Like [`milliseconds`], but never finer than a second.
+/// Like [`milliseconds`], but rounded to whole seconds, minutes or hours, as suits an age.
 pub fn duration(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        _ => milliseconds(duration.as_secs_f64() * 1e3),
-    }
+    let unit_s = match duration.as_secs() {
+        0 => return "0 s".to_owned(),
+        1..120 => 1.0,
+        120..7_200 => 60.0,
+        _ => 3_600.0,
+    };
+    milliseconds((duration.as_secs() as f64 / unit_s).round() * unit_s * 1e3)
 }
 
 /// Whether a replication lag is no greater than that of an idle table.
@@ -68,7 +76,7 @@ pub fn is_caught_up(lag_ms: f64) -> bool {
     lag_ms <= IDLE_LAG_MS_MAX
 }
 
-/// A replication lag, as `caught up` or `4.5 s behind`.
+/// A replication lag, as `caught up` or `4.50 s behind`.
 pub fn lag(lag_ms: f64) -> String {
     if is_caught_up(lag_ms) {
         return "caught up".to_owned();
@@ -209,8 +217,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_duration_has_the_unit_that_suits_it() {
+        for (ms, text) in [
+            (0.0, "0 ms"),
+            (2.54, "2.5 ms"),
+            (224.2, "225 ms"),
+            (2_000.0, "2 s"),
+            (2_040.0, "2.04 s"),
+            (35_020.0, "35.0 s"),
+            (150_000.0, "2.5 min"),
+            (86_400_000.0, "24 h"),
+            (f64::INFINITY, "never"),
+        ] {
+            assert_eq!(milliseconds(ms), text);
+        }
+        let ages = [300, 8_900, 190_000].map(Duration::from_millis);
+        assert_eq!(ages.map(duration), ["0 s", "8 s", "3 min"]);
+    }
+
+    #[test]
     fn the_lag_of_an_idle_table_is_caught_up() {
-        assert_eq!([46.0, 1_100.0, 4_500.0].map(lag), ["caught up", "caught up", "4.5 s behind"]);
+        assert_eq!([46.0, 1_100.0, 4_500.0].map(lag), ["caught up", "caught up", "4.50 s behind"]);
     }
 
     #[test]

@@ -372,9 +372,9 @@ fn an_objective_is_judged_by_the_lag_the_routers_and_the_last_run() {
         (5_000, 500, ""),
         (5_000, 200, "its RPO is up to 300 ms"),
         (5_000, 0, "an RPO of 0"),
-        (2_000, 500, "its RTO was 4.0 s"),
-        (3_990, 500, "its RTO was 4000 ms"),
-        (500, 500, "a router waits 1.0 s"),
+        (2_000, 500, "its RTO was 4 s"),
+        (3_990, 500, "its RTO was 4 s"),
+        (500, 500, "a router waits 1 s"),
     ] {
         let objective = TableObjective { rto_ms_max: Some(rto_ms), rpo_ms_max: Some(rpo_ms) };
         case.evidence.objectives.insert("t".to_owned(), objective);
@@ -393,7 +393,7 @@ fn a_wait_that_packet_loss_has_extended_counts_against_the_objective() {
     assert_eq!(case.row("a").objective_missed, None);
     case.evidence.routers[0].1.regions[0].leave_after_ms = Some(7_000);
     let missed = case.row("a").objective_missed.unwrap();
-    assert!(missed.starts_with("a router waits 7.0 s"), "{missed}");
+    assert!(missed.starts_with("a router waits 7 s"), "{missed}");
 }
 
 #[test]

@@ -72,7 +72,7 @@ mod tests {
     fn figures_have_units() {
         assert_eq!(
             [count(1234567.0), bytes(1500.0), milliseconds(-1500.0)],
-            ["1,234,567", "1.5 kB", "-1.5 s"]
+            ["1,234,567", "1.5 kB", "-1.50 s"]
         );
         assert_eq!(time_of_seconds(f64::MAX), "9999-12-31 23:59:59 UTC");
     }

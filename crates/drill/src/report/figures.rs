@@ -7,7 +7,7 @@
 //!
 //! Tested by `report/tests`.
 
-pub(crate) use meridian_client::readable::count_of;
+pub(crate) use meridian_client::readable::{count_of, milliseconds as duration};
 use std::collections::BTreeMap;
 
 use meridian_admin::types::Figure;
@@ -291,25 +291,5 @@ fn number(value: f64) -> String {
         format!("{value:.2}")
     } else {
         format!("{value:.0}")
-    }
-}
-
-/// Milliseconds with a unit. Fractions are rounded up, as they are in the recorded run, so that both show one figure.
-pub(crate) fn duration(ms: f64) -> String {
-    // A difference of two measurements is not exact.
-    let tenths = (ms * 10.0).round();
-    let ms = if ms >= 10.0 { (tenths / 10.0).ceil() } else { ms };
-    if !ms.is_finite() {
-        "never".to_owned()
-    } else if ms >= 1000.0 && ms % 1000.0 == 0.0 {
-        format!("{:.0} s", ms / 1000.0)
-    } else if ms >= 10_000.0 {
-        format!("{:.1} s", ms / 1000.0)
-    } else if ms >= 1000.0 {
-        format!("{:.2} s", ms / 1000.0)
-    } else if ms < 10.0 && ms.fract() != 0.0 {
-        format!("{ms:.1} ms")
-    } else {
-        format!("{ms:.0} ms")
     }
 }

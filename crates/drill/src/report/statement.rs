@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use meridian_admin::types::TableOutcome;
 
-use super::figures::count_of;
+use super::figures::{count_of, duration};
 use super::{Ending, Kind, Report, Trial, TrialReport};
 use crate::measure::rpo_rto::percentile;
 
@@ -136,12 +136,12 @@ impl Report {
         let rto = self.values("rto_ms");
         let rto_at = |percent| percentile(&rto, percent).unwrap_or(0.0);
         let time = match trials {
-            1 if self.trials[0].has_many_faults() => format!("up to {}", seconds(rto_at(100.0))),
-            1 => seconds(rto_at(100.0)),
+            1 if self.trials[0].has_many_faults() => format!("up to {}", duration(rto_at(100.0))),
+            1 => duration(rto_at(100.0)),
             _ => format!(
                 "{} (median of {trials} trials; the longest was {})",
-                seconds(rto_at(50.0)),
-                seconds(rto_at(100.0))
+                duration(rto_at(50.0)),
+                duration(rto_at(100.0))
             ),
         };
         let ordinary = OUTAGE_MS_MIN.max(self.resolution_ms().unwrap_or(0.0));
@@ -194,7 +194,7 @@ impl Report {
             (Kind::Growth, false) => "The checks against the clients' history failed.".into(),
             (Kind::RegionRebuild, true) => format!(
                 "The rebuilt region was complete after at most {}. Its lost disks took {} with them.",
-                seconds(percentile(&self.values("rebuild_ms"), 100.0).unwrap_or(0.0)),
+                duration(percentile(&self.values("rebuild_ms"), 100.0).unwrap_or(0.0)),
                 count_of(self.sum(|trial| trial.rpo_writes), "acknowledged write")
             ),
             (Kind::RegionRebuild, false) => "The checks of the rebuilt region failed.".into(),
@@ -282,8 +282,4 @@ impl TrialReport {
         let silent_ms = (silent.unwrap_or(0) + 2) as f64 * (second.at_s - first.at_s) * 1000.0;
         silent_ms >= 0.9 * self.trial.rto_ms.unwrap_or(0.0)
     }
-}
-
-fn seconds(ms: f64) -> String {
-    if ms < OUTAGE_MS_MIN { format!("{ms:.0} ms") } else { format!("{:.1} s", ms / 1000.0) }
 }

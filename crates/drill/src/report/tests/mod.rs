@@ -152,7 +152,7 @@ fn the_statement_is_true_of_each_outcome() {
     let said = |change| report(vec![trial(change)]).statement();
     assert_eq!(
         said(|_| {}),
-        "Clients were not served for 0.3 s. 4 acknowledged writes were stranded in us-east-1; all were recovered."
+        "Clients were not served for 304 ms. 4 acknowledged writes were stranded in us-east-1; all were recovered."
     );
     assert_eq!(
         said(|one| *one = Trial { rto_ms: Some(4.0), regions_equal: true, ..Trial::default() }),
@@ -162,14 +162,14 @@ fn the_statement_is_true_of_each_outcome() {
     let several = report(vec![trial(|_| {}), trial(|one| one.rto_ms = Some(420.0))]);
     for (statement, part) in [
         (said(|one| (one.rto_ms, one.failed) = (Some(4.0), 1)), "no outage, but 1 request failed"),
-        (said(|one| one.rto_ms = Some(5000.0)), "Requests failed or were delayed for 5.0 s."),
+        (said(|one| one.rto_ms = Some(5000.0)), "Requests failed or were delayed for 5 s."),
         (said(|one| one.rto_ms = None), "Service did not recover"),
         (said(|one| (one.stranded, one.lost) = (3, 1)), "1 acknowledged write was lost; 3 more"),
         (said(|one| one.merged = 3), "3 were recovered and 1 superseded"),
         (said(|one| (one.stranded, one.merged) = (0, 0)), "they are not yet recovered"),
-        (several.statement(), "0.3 s (median of 2 trials; the longest was 0.4 s). In total, 8 ack"),
-        (of("restore"), "The restored table was readable after 0.3 s."),
-        (of("transactions"), "The longest pause in transactions was 0.3 s."),
+        (several.statement(), "304 ms (median of 2 trials; the longest was 420 ms). In total, 8 ack"),
+        (of("restore"), "The restored table was readable after 304 ms."),
+        (of("transactions"), "The longest pause in transactions was 304 ms."),
         (report(vec![]).statement(), "there are no results"),
     ] {
         assert!(statement.contains(part), "{statement}");

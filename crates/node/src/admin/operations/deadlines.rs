@@ -20,6 +20,7 @@ use meridian_archive::{ObjectName, Subject};
 use meridian_backup::archive::backup_subject;
 use meridian_backup::jobs::JobSteps;
 use meridian_base::{BackupId, TableId};
+use meridian_client::readable;
 use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, OperationNote, ProgressMark, Stall};
@@ -55,14 +56,6 @@ fn observed_ms(gap: Duration, interval: Duration) -> u64 {
     u64::try_from(gap.min(interval * OBSERVED_INTERVALS_MAX).as_millis()).unwrap_or(u64::MAX)
 }
 
-fn format_duration(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ ..120 => format!("{seconds} s"),
-        seconds @ ..7200 => format!("{} min", seconds / 60),
-        seconds => format!("{} h", seconds / 3600),
-    }
-}
-
 /// How long an operation has been stalled, and a description of the stall.
 pub(super) fn stall_of(node: &Node, entry: &Entry) -> Option<(u64, String)> {
     let state = node.context.control.region_state();
@@ -80,11 +73,11 @@ pub(super) fn stall_of(node: &Node, entry: &Entry) -> Option<(u64, String)> {
     let suffix = match &stall.excuse {
         Some(excuse) => format!(", while {excuse}"),
         None if entry.is_aborted_at_deadline() => {
-            format!(", and it is given up in {}", format_duration(left))
+            format!(", and it is given up in {}", readable::duration(left))
         }
         None => String::new(),
     };
-    Some((stall.idle_ms, format!("no progress for {}{suffix}", format_duration(idle))))
+    Some((stall.idle_ms, format!("no progress for {}{suffix}", readable::duration(idle))))
 }
 
 /// Why a job that writes to a replicated table is paused.
@@ -295,7 +288,7 @@ async fn abort_stalled(
     let id = &operation.id;
     let reason = format!(
         "The operation made no progress for {} (operation_deadline_s), and was given up: {}",
-        format_duration(deadline),
+        readable::duration(deadline),
         operation.progress
     );
     match stop(node, &operation, method, Outcome::Failed(reason)).await {
