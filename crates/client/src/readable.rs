@@ -48,7 +48,8 @@ pub fn milliseconds(ms: f64) -> String {
     // A difference of two measurements is not exact.
     let tenths = (ms * 10.0).round();
     let ms = if ms.abs() >= 10.0 { (tenths / 10.0).ceil() } else { ms };
-    let (value, decimals, unit) = match ms.abs() {
+    let (value, decimals, unit): (f64, usize, &str) = match ms.abs() {
+        0.0 => (0.0, 0, "ms"),
         ..1_000.0 => (ms, 1, "ms"),
         ..10_000.0 => (ms / 1e3, 2, "s"),
         ..120_000.0 => (ms / 1e3, 1, "s"),

@@ -121,7 +121,7 @@ fn describe_nodes(status: &ClusterStatus, region: &str) -> Option<String> {
         text += &format!(", nor does node {}", other.id);
     }
     if let Some(silent_ms) = members.iter().filter_map(|node| node.silent_ms).min() {
-        let silence = humantime::format_duration(Duration::from_secs(silent_ms / 1000));
+        let silence = meridian_client::readable::duration(Duration::from_millis(silent_ms));
         text += &format!(" (silent for {silence})");
     }
     Some(text)
@@ -358,7 +358,7 @@ mod tests {
         assert_eq!(
             outage.details,
             [
-                "node 1 of us does not answer (silent for 9s)",
+                "node 1 of us does not answer (silent for 9 s)",
                 "writes to table orders fail until us returns or is marked Lost",
                 "writes to table carts fail until the return of us, or a restore from a backup",
             ]

@@ -277,6 +277,7 @@ pub(super) fn missed_rto(
 
 /// Readable units, unless their rounding would hide that a time exceeds its limit.
 fn time_format(time_ms: u64, limit_ms: u64) -> impl Fn(u64) -> String {
-    let looks_equal = milliseconds(time_ms as f64) == milliseconds(limit_ms as f64);
+    // The greatest rounding is that of 123 s to `2.0 min`.
+    let looks_equal = time_ms.abs_diff(limit_ms) <= limit_ms / 40;
     move |ms| if looks_equal { format!("{ms} ms") } else { milliseconds(ms as f64) }
 }

@@ -373,7 +373,7 @@ fn an_objective_is_judged_by_the_lag_the_routers_and_the_last_run() {
         (5_000, 200, "its RPO is up to 300 ms"),
         (5_000, 0, "an RPO of 0"),
         (2_000, 500, "its RTO was 4 s"),
-        (3_990, 500, "its RTO was 4 s"),
+        (3_990, 500, "its RTO was 4000 ms"),
         (500, 500, "a router waits 1 s"),
     ] {
         let objective = TableObjective { rto_ms_max: Some(rto_ms), rpo_ms_max: Some(rpo_ms) };

@@ -145,7 +145,7 @@ impl History {
             passed += gain;
         }
         (passed.as_secs() > SAMPLE_INTERVAL_S_MAX).then(|| {
-            let pause = humantime::format_duration(Duration::from_secs(passed.as_secs()));
+            let pause = meridian_client::readable::duration(passed);
             Change::new(
                 Kind::Console,
                 "",

@@ -168,7 +168,6 @@ fn report_list(reports: &[SavedReport]) -> Html {
             None,
         ))
     };
-    let time = |ms: f64| if ms.is_finite() { format::milliseconds(ms) } else { "never".to_owned() };
     let rows = html! {
         @for report in reports {
             tr {
@@ -176,7 +175,7 @@ fn report_list(reports: &[SavedReport]) -> Html {
                 td { a href=(link("/report", &[("name", &report.directory)])) { (format::time(report.written)) } }
                 td.value { (text(&report.content, "scenario")) }
                 td { (job::report_badge(&report.content)) }
-                td.number { (or_unknown(worst_trial_value(report, "rto_ms"), time)) }
+                td.number { (or_unknown(worst_trial_value(report, "rto_ms"), format::milliseconds)) }
                 td.number { (or_unknown(worst_trial_value(report, "stranded"), count)) }
                 td.number { (or_unknown(worst_trial_value(report, "lost"), count)) }
             }
