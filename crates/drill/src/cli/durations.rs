@@ -64,8 +64,7 @@ mod tests {
     #[test]
     fn an_invalid_duration_is_refused_with_the_valid_forms() {
         let overflow = "18446744073709551615s 1000ms";
-        for bad in
-            ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1001y", overflow]
+        for bad in ["", "60", "ms", "-1s", "1m-30s", "1m30", "1M", "1 fortnight", "1001y", overflow]
         {
             assert!(parse_duration(bad).is_err_and(|reason| reason.contains("1h30m")), "{bad}");
         }

@@ -167,7 +167,10 @@ fn the_statement_is_true_of_each_outcome() {
         (said(|one| (one.stranded, one.lost) = (3, 1)), "1 acknowledged write was lost; 3 more"),
         (said(|one| one.merged = 3), "3 were recovered and 1 superseded"),
         (said(|one| (one.stranded, one.merged) = (0, 0)), "they are not yet recovered"),
-        (several.statement(), "304 ms (median of 2 trials; the longest was 420 ms). In total, 8 ack"),
+        (
+            several.statement(),
+            "304 ms (median of 2 trials; the longest was 420 ms). In total, 8 ack",
+        ),
         (of("restore"), "The restored table was readable after 304 ms."),
         (of("transactions"), "The longest pause in transactions was 304 ms."),
         (report(vec![]).statement(), "there are no results"),
