@@ -122,19 +122,17 @@ pub fn resolve(url: &str, service: AwsService, profile: Option<&str>) -> anyhow:
 
 /// The URL that the settings select for a service.
 pub(crate) fn configured(profile: &Profile, service: AwsService, region: &str) -> String {
-    let id = service.id();
-    let variable = |name: &str| profile.environment.get(name);
-    let custom = variable(&format!("AWS_ENDPOINT_URL_{}", id.to_ascii_uppercase()))
-        .or_else(|| variable("AWS_ENDPOINT_URL"))
-        .or_else(|| profile.get(&format!("{id}.endpoint_url")).map(str::to_owned))
-        .or_else(|| profile.get("endpoint_url").map(str::to_owned));
+    if !profile.is_enabled("ignore_configured_endpoint_urls")
+        && let Some(url) = profile.endpoint_url(service.id())
+    {
+        return url;
+    }
     let location = Location {
         region: region.to_owned(),
         is_fips: profile.is_enabled("use_fips_endpoint"),
         is_dual_stack: profile.is_enabled("use_dualstack_endpoint"),
     };
-    let custom = custom.filter(|_| !profile.is_enabled("ignore_configured_endpoint_urls"));
-    custom.unwrap_or_else(|| location.url(service))
+    location.url(service)
 }
 
 #[cfg(test)]

@@ -1,18 +1,24 @@
 //! The credential provider chain: the order in which a profile and the machine's roles are tried for a key.
 //!
+//! Within a profile, the order is that of the AWS CLI. The chain of `aws-config` differs: it prefers `credential_process`
+//! to a key in the credentials file, and ignores `mfa_serial` and `duration_seconds`.
+//!
 //! # Invariants
 //!
 //! - The failure of a configured source is an error, because the next source would yield a different identity.
 //!
 //! Tested by `tests.rs`.
 
-use super::roles::{self, ExpiringKey, Sts};
+use super::expiring_key::ExpiringKey;
+use super::roles;
+use super::sts::Sts;
 use super::transport::OwnClient;
 use crate::AccessKey;
 use crate::aws_endpoint::{self, AwsService};
 use crate::aws_profile::{Environment, Profile};
 use crate::tls::Trust;
 use anyhow::{Context, bail, ensure};
+use aws_runtime::env_config::file::EnvConfigFileKind as FileKind;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,8 +30,11 @@ const KEY_ID: &str = "aws_access_key_id";
 const TOKEN_FILE: &str = "web_identity_token_file";
 const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 const SOURCES: [&str; 4] = [KEY_ID, "credential_process", "role_arn", TOKEN_FILE];
-/// Settings of a profile that only AWS's own tools can resolve.
-const SIGN_ON: [&str; 3] = ["sso_session", "sso_start_url", "login_session"];
+/// With one of these settings, the AWS CLI prefers single sign-on to the profile's key and process.
+const SIGN_ON_ROLE: [&str; 2] = ["sso_account_id", "sso_role_name"];
+const LOGIN_SESSION: &str = "login_session";
+/// Other settings of a profile that only AWS's own tools can resolve.
+const SIGN_ON: [&str; 3] = ["sso_session", "sso_start_url", LOGIN_SESSION];
 
 #[derive(Clone)]
 pub(super) struct Chain {
@@ -108,7 +117,7 @@ pub(super) fn key_of(environment: &Environment, prefix: &str) -> Option<AccessKe
 }
 
 fn has_source(profile: &Profile) -> bool {
-    SOURCES.iter().chain(&SIGN_ON).any(|key| profile.get(key).is_some())
+    SOURCES.iter().chain(&SIGN_ON_ROLE).chain(&SIGN_ON).any(|key| profile.get(key).is_some())
 }
 
 /// `depth` counts the profiles that led to this one.
@@ -123,7 +132,7 @@ async fn load_profile(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Res
             Err(unsupported_setting_error(profile, "mfa_serial"))
         }
         (Some(role), None) => {
-            sts.assume_role(role, profile, &source_key(profile, sts, depth).await?).await
+            sts.assume_role(role, profile, source_key(profile, sts, depth).await?).await
         }
         (None, _) => key_without_role(profile).await,
     }
@@ -151,20 +160,28 @@ async fn source_key(profile: &Profile, sts: &Sts, depth: usize) -> anyhow::Resul
 }
 
 async fn key_without_role(profile: &Profile) -> anyhow::Result<ExpiringKey> {
-    let get = |key: &str| profile.get(key).map(str::to_owned);
-    if let Some((id, secret)) = get(KEY_ID).zip(get("aws_secret_access_key")) {
-        let key = AccessKey { id, secret, token: get("aws_session_token") };
+    if let Some(setting) = SIGN_ON_ROLE.iter().find(|key| profile.get(key).is_some()) {
+        return Err(unsupported_setting_error(profile, setting));
+    }
+    if let Some(key) = profile.key_in(FileKind::Credentials)? {
         return Ok(ExpiringKey { key, expires_ms: u64::MAX });
+    }
+    if profile.get(LOGIN_SESSION).is_some() {
+        return Err(unsupported_setting_error(profile, LOGIN_SESSION));
     }
     if let Some(command) = profile.get("credential_process") {
         return run_credential_process(command).await;
+    }
+    if let Some(key) = profile.key_in(FileKind::Config)? {
+        return Ok(ExpiringKey { key, expires_ms: u64::MAX });
     }
     if let Some(setting) = SIGN_ON.iter().find(|key| profile.get(key).is_some()) {
         return Err(unsupported_setting_error(profile, setting));
     }
     bail!(
         "it does not exist, or has no access key, `role_arn` or `credential_process`; \
-         check ~/.aws/config and ~/.aws/credentials"
+         check [profile {0}] in ~/.aws/config and [{0}] in ~/.aws/credentials",
+        profile.name
     )
 }
 

@@ -9,7 +9,9 @@
 //! Tested by `tests.rs`, and by `tests/operations/triggers/test_aws_settings.py`.
 
 mod chain;
+mod expiring_key;
 mod roles;
+mod sts;
 #[cfg(test)]
 mod tests;
 mod transport;
@@ -20,11 +22,11 @@ pub use transport::Transport;
 use crate::aws_profile::{Environment, Profile};
 use crate::tls::Trust;
 use crate::{AccessKey, aws_endpoint, now_ms};
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use chain::Chain;
+use expiring_key::ExpiringKey;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use roles::ExpiringKey;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -91,6 +93,10 @@ impl Credentials {
         {
             return Ok(Credentials::fixed(key));
         }
+        ensure!(
+            profile.is_some() || environment.get("AWS_ACCESS_KEY_ID").is_none(),
+            "set both AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
+        );
         let profile = Profile::read(environment, profile)?;
         let region = profile.get("region").map(str::to_owned);
         Ok(Credentials {

@@ -1,7 +1,8 @@
 //! Temporary keys from STS, a container's agent and EC2's instance metadata.
 //!
 //! The providers of `object_store` do not return a key's expiry, drop a valid key if its renewal fails, and can neither
-//! assume a role with a key nor use every form of a container's address.
+//! assume a role with a key nor use every form of a container's address. Those of `aws-config` cannot serve an object
+//! store's options: they take a container's address only from the process's variables, and lack version 1 of the metadata.
 //!
 //! # Invariants
 //!
@@ -10,10 +11,12 @@
 //!
 //! Source: AWS SDKs and Tools Reference Guide, "Standardized credential providers". Tested by `tests.rs`.
 
+use super::expiring_key::ExpiringKey;
+use super::sts::Sts;
 use super::transport::{OwnClient, Transport};
 use crate::aws_profile::{Environment, Profile};
-use crate::http::{Endpoint, NoResponse, authority};
-use crate::{AccessKey, SigningScope, now_ms, operator_file};
+use crate::http::NoResponse;
+use crate::operator_file;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use http::{Method, Request, Response, Uri};
@@ -22,7 +25,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-const STS_TIMEOUT: Duration = Duration::from_secs(15);
 const CONTAINER_TIMEOUT: Duration = Duration::from_secs(5);
 const METADATA_TIMEOUT_DEFAULT_S: u64 = 2;
 pub(super) const METADATA_ENDPOINT: &str = "ec2_metadata_service_endpoint";
@@ -81,108 +83,9 @@ impl Role {
     }
 }
 
-pub(super) struct ExpiringKey {
-    pub key: AccessKey,
-    pub expires_ms: u64,
-}
-
-impl ExpiringKey {
-    /// All sources use the same names for the fields, except for the token.
-    pub fn parse<'a>(field: impl Fn(&str) -> Option<&'a str>) -> anyhow::Result<ExpiringKey> {
-        let owned = |name: &str| field(name).map(str::to_owned);
-        let key = owned("AccessKeyId").zip(owned("SecretAccessKey"));
-        let (id, secret) = key.context("it has no AccessKeyId or no SecretAccessKey")?;
-        let token = owned("SessionToken").or_else(|| owned("Token"));
-        let expires = field("Expiration").map(chrono::DateTime::parse_from_rfc3339).transpose();
-        let expires = expires.ok().context("its Expiration is not RFC 3339")?;
-        let expires_ms =
-            expires.map_or(u64::MAX, |time| time.timestamp_millis().try_into().unwrap_or(0));
-        Ok(ExpiringKey { key: AccessKey { id, secret, token }, expires_ms })
-    }
-
-    fn from_json(response: Response<Bytes>) -> anyhow::Result<ExpiringKey> {
-        let value: Value = serde_json::from_str(&text_of(response)?).unwrap_or_default();
-        ExpiringKey::parse(|name| value[name].as_str()).context("the response")
-    }
-}
-
-pub(super) struct Sts {
-    pub url: String,
-    pub region: String,
-    pub transport: Arc<dyn Transport>,
-}
-
-impl Sts {
-    pub async fn web_identity(
-        &self,
-        role: &str,
-        session: Option<&str>,
-        token_file: &str,
-    ) -> anyhow::Result<ExpiringKey> {
-        let token = operator_file::read(token_file)
-            .with_context(|| format!("cannot read the web identity token {token_file}"))?;
-        let parameters = [("WebIdentityToken", Some(token.trim())), ("RoleArn", Some(role))];
-        let lease = self.call("AssumeRoleWithWebIdentity", session, &parameters, None).await;
-        lease.with_context(|| format!("cannot assume {role} with a web identity at {}", self.url))
-    }
-
-    pub async fn assume_role(
-        &self,
-        role: &str,
-        profile: &Profile,
-        key: &AccessKey,
-    ) -> anyhow::Result<ExpiringKey> {
-        let parameters = [
-            ("RoleArn", Some(role)),
-            ("ExternalId", profile.get("external_id")),
-            ("DurationSeconds", profile.get("duration_seconds")),
-        ];
-        let lease =
-            self.call("AssumeRole", profile.get("role_session_name"), &parameters, Some(key)).await;
-        lease.with_context(|| format!("cannot assume {role} at {}", self.url))
-    }
-
-    async fn call(
-        &self,
-        action: &str,
-        session: Option<&str>,
-        parameters: &[(&str, Option<&str>)],
-        key: Option<&AccessKey>,
-    ) -> anyhow::Result<ExpiringKey> {
-        let session = session.map_or_else(|| format!("meridian-{}", now_ms()), str::to_owned);
-        let form = form_urlencoded::Serializer::new(String::new())
-            .append_pair("Action", action)
-            .append_pair("Version", "2011-06-15")
-            .append_pair("RoleSessionName", &session)
-            .extend_pairs(parameters.iter().filter_map(|&(name, value)| Some((name, value?))))
-            .finish();
-        let endpoint = Endpoint::new(authority(&self.url)?);
-        let uri = self.url.parse::<Uri>()?;
-        let headers =
-            [("host", endpoint.host()), ("content-type", "application/x-www-form-urlencoded")];
-        let scope = SigningScope { service: "sts", region: &self.region };
-        let signed =
-            key.map(|key| key.headers(scope, &headers, "POST", uri.path(), form.as_bytes()));
-        let mut request = Request::post(format!("{}{}", endpoint.url(), uri.path()));
-        for (name, value) in headers {
-            request = request.header(name, value);
-        }
-        for (name, value) in signed.into_iter().flatten() {
-            request = request.header(name, value);
-        }
-        let request = request.body(Bytes::from(form))?;
-        let response = self.transport.send(request, STS_TIMEOUT).await?;
-        let status = response.status();
-        let xml = String::from_utf8_lossy(response.body());
-        let code = element(&xml, "Code").unwrap_or("no error code");
-        ensure!(status.is_success(), "status {} ({code:.80})", status.as_u16());
-        ExpiringKey::parse(|name| element(&xml, name)).context("the response")
-    }
-}
-
-/// The text of the first element with this name. The values of a key contain nothing that XML escapes.
-fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
-    Some(xml.split_once(&format!("<{name}>"))?.1.split_once('<')?.0.trim())
+fn key_in_json(response: Response<Bytes>) -> anyhow::Result<ExpiringKey> {
+    let value: Value = serde_json::from_str(&text_of(response)?).unwrap_or_default();
+    ExpiringKey::parse(|name| value[name].as_str()).context("the response")
 }
 
 pub(super) fn container_url(environment: &Environment) -> Option<String> {
@@ -229,7 +132,7 @@ async fn container_key(
         None => None,
     };
     let header = token.as_deref().map(|token| ("authorization", token.trim()));
-    ExpiringKey::from_json(call(transport, Method::GET, url, header, CONTAINER_TIMEOUT).await?)
+    key_in_json(call(transport, Method::GET, url, header, CONTAINER_TIMEOUT).await?)
 }
 
 pub(super) async fn load_instance_key(profile: &Profile) -> anyhow::Result<ExpiringKey> {
@@ -260,7 +163,7 @@ async fn instance_key(
     let roles = format!("{base}/latest/meta-data/iam/security-credentials/");
     let role = text_of(call(transport, Method::GET, &roles, header, timeout).await?)?;
     let url = format!("{roles}{}", role.trim());
-    ExpiringKey::from_json(call(transport, Method::GET, &url, header, timeout).await?)
+    key_in_json(call(transport, Method::GET, &url, header, timeout).await?)
 }
 
 /// Requests an IMDSv2 token. Returns `None` if only IMDSv1 is available, as when the response cannot reach a container.

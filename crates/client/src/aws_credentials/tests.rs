@@ -7,6 +7,8 @@ use tokio::net::TcpListener;
 const AWS: &str = "aws:eu-west-1";
 const ELSEWHERE: &str = "http://127.0.0.1:1";
 const CONTAINER: (&str, &str) = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "URL/container?a=b");
+const REFUSAL: &str =
+    "<ErrorResponse><Error><Code>Denied</Code><Message>s3cr3t</Message></Error></ErrorResponse>";
 
 struct Mock {
     url: String,
@@ -38,7 +40,7 @@ impl Mock {
                 let request = String::from_utf8(bytes).unwrap();
                 let (start, status) = *fault.lock().unwrap();
                 let status = if request.starts_with(start) { status } else { 200 };
-                let body = body(&request);
+                let body = if status == 403 { REFUSAL.to_owned() } else { body(&request) };
                 requests.lock().unwrap().push(request);
                 if status != 0 {
                     let response = format!(
@@ -57,10 +59,10 @@ impl Mock {
         text.replace("URL", &self.url).replace("FOLDER", self.folder.path().to_str().unwrap())
     }
 
-    fn credentials(&self, profile: Option<&str>, url: &str, more: &[(&str, &str)]) -> Credentials {
+    fn environment(&self, more: &[(&str, &str)]) -> Environment {
         let base = [
             ("AWS_CONFIG_FILE", "FOLDER/config"),
-            ("AWS_SHARED_CREDENTIALS_FILE", "FOLDER/none"),
+            ("AWS_SHARED_CREDENTIALS_FILE", "FOLDER/credentials"),
             ("AWS_ENDPOINT_URL_STS", "URL"),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "URL/"),
             ("AWS_METADATA_SERVICE_TIMEOUT", "600"),
@@ -69,13 +71,22 @@ impl Mock {
             base.iter().chain(more).map(|(name, value)| (*name, self.expand(value))),
         );
         let variables = Vec::from_iter(owned.iter().map(|(name, value)| (*name, value.as_str())));
-        Credentials::find_in(&Environment::of(&variables), profile, "SOURCE")
-            .unwrap()
-            .for_url(url, None)
+        Environment::of(&variables)
+    }
+
+    fn credentials(&self, profile: Option<&str>, url: &str, more: &[(&str, &str)]) -> Credentials {
+        Credentials::find_in(&self.environment(more), profile, "SOURCE").unwrap().for_url(url, None)
+    }
+
+    fn write(&self, file: &str, contents: impl AsRef<[u8]>) {
+        std::fs::write(self.folder.path().join(file), contents).unwrap();
     }
 
     async fn id(&self, profile: Option<&str>, more: &[(&str, &str)]) -> String {
-        let key = self.credentials(profile, AWS, more).key().await;
+        let key = match Credentials::find_in(&self.environment(more), profile, "SOURCE") {
+            Ok(credentials) => credentials.for_url(AWS, None).key().await,
+            Err(error) => Err(error),
+        };
         key.map_or_else(|error| format!("{error:#}"), |key| key.id)
     }
 
@@ -110,9 +121,11 @@ fn body(request: &str) -> String {
         "/container?a=b" => json("container"),
         _ => {
             let role = request.split_once("RoleArn=").unwrap().1.split('&').next().unwrap();
+            let action = request.split_once("Action=").unwrap().1.split('&').next().unwrap();
             format!(
-                "<R><Code>Denied</Code><AccessKeyId>{role}</AccessKeyId><SecretAccessKey>s3cr3t</SecretAccessKey>\
-                 <SessionToken>t</SessionToken><Expiration>2999-01-01T00:00:00.5Z</Expiration></R>"
+                "<{action}Response><{action}Result><Credentials><AccessKeyId>{role}</AccessKeyId>\
+                 <SecretAccessKey>s3cr3t</SecretAccessKey><SessionToken>t</SessionToken>\
+                 <Expiration>2999-01-01T00:00:00.5Z</Expiration></Credentials></{action}Result></{action}Response>"
             )
         }
     }
@@ -138,7 +151,7 @@ async fn each_source_takes_precedence_over_the_later_ones() {
         (
             vec![("AWS_WEB_IDENTITY_TOKEN_FILE", "FOLDER/token"), ("AWS_ROLE_ARN", "web")],
             "web",
-            "Token=a%2Btoken&",
+            "Token=a%2Btoken",
         ),
         (vec![("AWS_PROFILE", "p")], "profile", ""),
         (vec![("AWS_ACCESS_KEY_ID", "plain"), ("AWS_SECRET_ACCESS_KEY", "s")], "plain", ""),
@@ -158,46 +171,52 @@ async fn each_source_takes_precedence_over_the_later_ones() {
 #[tokio::test]
 async fn profiles_assume_roles_and_run_processes() {
     let mock = Mock::start(
-        r#"[own]
-        role_arn = first
-        source_profile = own
-        aws_access_key_id = static
-        aws_secret_access_key = s
-        [machine]
-        role_arn = second
-        credential_source = Ec2InstanceMetadata
-        [chained]
-        role_arn = third
-        source_profile = machine
-        external_id = e
-        [web]
-        role_arn = fourth
-        web_identity_token_file = FOLDER/token
-        [loop]
-        role_arn = r
-        source_profile = loop
-        [settings]
-        region = r
-        [sso]
-        sso_session = s
-        [both]
-        sso_start_url = URL
-        credential_process = echo '{"Version":1,"AccessKeyId":"process","SecretAccessKey":"s"}'
-        [version]
-        credential_process = echo '{"Version":"s3cr3t","AccessKeyId":"a","SecretAccessKey":"s"}'
-        [time]
-        credential_process = echo '{"Version":1,"AccessKeyId":"a","SecretAccessKey":"s","Expiration":"s3cr3t"}'"#,
+        r#"[profile own]
+role_arn = first
+source_profile = own
+aws_access_key_id = static
+aws_secret_access_key = s
+[profile machine]
+role_arn = second
+credential_source = Ec2InstanceMetadata
+[profile chained]
+role_arn = third
+source_profile = machine
+external_id = e
+duration_seconds = 900
+[profile web]
+role_arn = fourth
+web_identity_token_file = FOLDER/token
+[profile loop]
+role_arn = r
+source_profile = loop
+[profile settings]
+region = r
+[profile sso]
+sso_session = s
+[profile both]
+sso_start_url = URL
+credential_process = echo '{"Version":1,"AccessKeyId":"process","SecretAccessKey":"s"}'
+[profile version]
+credential_process = echo '{"Version":"s3cr3t","AccessKeyId":"a","SecretAccessKey":"s"}'
+[profile time]
+credential_process = echo '{"Version":1,"AccessKeyId":"a","SecretAccessKey":"s","Expiration":"s3cr3t"}'"#,
     )
     .await;
     assert_eq!(mock.id(Some("own"), &[]).await, "first");
     mock.assert_last_has(&["Credential=static/", "/eu-west-1/sts/", "Action=AssumeRole&"]);
     assert_eq!(mock.id(Some("chained"), &[]).await, "third");
-    mock.assert_last_has(&["Credential=second/", "ExternalId=e", "x-amz-security-token: t"]);
+    mock.assert_last_has(&[
+        "Credential=second/",
+        "ExternalId=e",
+        "DurationSeconds=900",
+        "x-amz-security-token: t",
+    ]);
     *mock.fault.lock().unwrap() = ("POST", 403);
     for (profile, expected) in [
         ("both", "process"),
         ("settings", "instance"),
-        ("web", "status 403 (Denied)"),
+        ("web", "STS refused (Denied)"),
         ("loop", "form a loop"),
         ("sso", "--profile sso`"),
         ("absent", "~/.aws/credentials"),
@@ -206,6 +225,79 @@ async fn profiles_assume_roles_and_run_processes() {
     ] {
         let found = mock.id(Some(profile), &[]).await;
         assert!(found.ends_with(expected) && !found.contains("s3cr3t"), "{found}");
+    }
+}
+
+/// Replaces `RIGHT` and `WRONG` with keys of these ids, and `PROCESS` with a command whose key has the id `process`.
+fn with_keys(text: &str) -> String {
+    let key = |id: &str| format!("aws_access_key_id = {id}\naws_secret_access_key = s3cr3t\n");
+    let output = r#"{"Version":1,"AccessKeyId":"process","SecretAccessKey":"s3cr3t"}"#;
+    text.replace("RIGHT", &key("right"))
+        .replace("WRONG", &key("wrong"))
+        .replace("PROCESS", &format!("credential_process = echo '{output}'\n"))
+}
+
+#[tokio::test]
+async fn a_profile_yields_the_key_that_the_aws_cli_uses() {
+    let mock = Mock::start("").await;
+    for (name, config, credentials, id) in [
+        ("a", "", "[a] # note\nRIGHT[ab]\nWRONG", "right"),
+        ("a", "", "[a]\nAWS_ACCESS_KEY_ID=right\nAws_Secret_Access_Key   =   s", "right"),
+        ("arn:aws:iam::1:user/a", "", "[arn:aws:iam::1:user/a]\nRIGHT", "right"),
+        ("a", "[profile a]\nWRONG", "[a]\nRIGHT", "right"),
+        ("a", "[profile a]\nPROCESS", "[a]\nRIGHT", "right"),
+        ("a", "[profile a]\nWRONGPROCESS", "", "process"),
+        ("a", "[profile a]\nPROCESS[a]\nWRONG", "[profile a]\nWRONG", "process"),
+        ("a", "[profile a]\ns3 =\n  aws_access_key_id = wrong\nRIGHT", "", "right"),
+        ("a", "[profile 'b c']\nWRONG[profile a]\nRIGHT", "", "right"),
+        ("default", "[default]\nRIGHT", "", "right"),
+        ("default", "[profile default]\nRIGHT", "", "right"),
+    ] {
+        mock.write("config", with_keys(config));
+        mock.write("credentials", with_keys(credentials));
+        assert_eq!(mock.id(Some(name), &[]).await, id, "{config:?} {credentials:?}");
+    }
+    assert_eq!(mock.count(), 0);
+}
+
+#[tokio::test]
+async fn a_form_that_could_select_another_key_is_refused() {
+    let mock = Mock::start("").await;
+    for (name, config, credentials, reason) in [
+        ("a", "[profile a]\nWRONG", "[a]\n  RIGHT", "line 2 is indented"),
+        ("a", "", "[a]\nRIGHT  # s3cr3t", "line 4 is indented"),
+        ("a", "[profile a]\nWRONG", "[b]\n  RIGHT", "on line 2"),
+        ("a", "[profile a]\nWRONG", "[a]\naws_access_key_id: s3cr3t", "`name = value`"),
+        ("a", "[profile a]\nWRONGcredential_process: b --c=s3cr3t", "", "`name = value`"),
+        ("a b", "[profile 'a b']\nRIGHT", "", "rename the profile"),
+        ("a", "[profile \"a\"]\nrole_arn = r", "[a]\nWRONG", "write it as [profile a]"),
+        ("default", "[profile 'default']\nRIGHT", "", "write it as [profile default]"),
+        ("a", "[profile a]\nRIGHT", "[ a ]\nWRONG", "write it as [a]"),
+        ("default", "[profile default]\nWRONG[default]\nRIGHT", "", "merge its sections"),
+        ("a", "", "[DEFAULT]\nRIGHT[a]\nregion = r", "[DEFAULT]"),
+        ("a", "[profile a]\ncredential_process = false #s3cr3t", "", "use a script"),
+        ("a", "[profile a]\nWRONG", "[a]\naws_access_key_id = b", "in the same file"),
+        ("a", "[profile a]\nsso_role_name = r", "[a]\nWRONG", "export-credentials"),
+        ("a", "[a]\nWRONG", "", "[profile a] in ~/.aws/config"),
+    ] {
+        mock.write("config", with_keys(config));
+        mock.write("credentials", with_keys(credentials));
+        let error = mock.id(Some(name), &[]).await;
+        assert!(error.contains(reason) && !error.contains("s3cr3t"), "{reason}: {error}");
+    }
+    assert!(mock.id(None, &[("AWS_ACCESS_KEY_ID", "a")]).await.starts_with("set both"));
+    assert_eq!(mock.count(), 0);
+}
+
+#[tokio::test]
+async fn a_file_with_a_byte_order_mark_reads_like_a_clean_one() {
+    let mock = Mock::start("").await;
+    let text = with_keys("\u{feff}[default]\nRIGHT").replace('\n', "\r\n");
+    let little_endian = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    let big_endian = Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
+    for bytes in [text.into_bytes(), little_endian, big_endian] {
+        mock.write("credentials", bytes);
+        assert_eq!(mock.id(None, &[]).await, "right");
     }
 }
 
