@@ -17,12 +17,12 @@ jobs:
   ci:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.100-bookworm
+      image: rust:1.100-trixie
       # Tests create namespaces and mounts.
       options: --privileged --init --shm-size=1g
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
@@ -38,7 +38,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100

@@ -14,12 +14,13 @@ jobs:
   packages:
     runs-on: ubuntu-24.04
     container:
+      # Debian 12, because the packages run only where glibc is at least as new as here.
       image: rust:1.100-bookworm
       # buildah creates mounts.
       options: --privileged
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
@@ -28,7 +29,7 @@ jobs:
       - name: Check that the tag names this version
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: cargo xtask dist --out target/packages
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages
           path: target/packages
@@ -41,7 +42,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: packages
       - run: sha256sum --check SHA256SUMS

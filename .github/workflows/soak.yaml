@@ -16,7 +16,7 @@ jobs:
   tests:
     runs-on: ubuntu-24.04
     container:
-      image: rust:1.100-bookworm
+      image: rust:1.100-trixie
       # Tests create namespaces and mounts.
       options: --privileged --init --shm-size=1g
     timeout-minutes: 300
@@ -28,7 +28,7 @@ jobs:
       RELEASED_REF: ${{ vars.RELEASED_REF }}
       SHARD: ${{ matrix.shard }}/${{ strategy.job-total }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0
@@ -37,7 +37,7 @@ jobs:
           packages: >-
             buildah crun default-jdk-headless fish golang-github-aws-aws-sdk-go-v2-dev haproxy lintian
             man-db openssh-server prometheus sudo systemd zsh
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
@@ -55,7 +55,7 @@ jobs:
           cargo build --release --locked --package meridian
       - name: Run every test of the shard
         run: cargo xtask soak --once --shard "$SHARD" ${RELEASED_REF:+--released /opt/released/target/release/meridian}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: soak-${{ matrix.shard }}
@@ -63,15 +63,15 @@ jobs:
 
   simulation:
     runs-on: ubuntu-24.04
-    container: rust:1.100-bookworm
+    container: rust:1.100-trixie
     timeout-minutes: 240
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # Each run starts at a random seed.
       - run: cargo xtask soak --simulation --minutes 120
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: always()
         with:
           name: simulation

@@ -17,6 +17,6 @@ runs:
         rustup component add clippy rustfmt
         apt-get update -qq
         xargs apt-get install -yqq --no-install-recommends iproute2 lsof nftables python3-venv strace <<<"$PACKAGES"
-    - uses: actions/setup-node@v5
+    - uses: actions/setup-node@v7
       with:
         node-version: 26
