@@ -1,5 +1,8 @@
 //! Cron schedules, in UTC.
 //!
+//! Schedules are stored as text and parsed again during replay, so every accepted spelling keeps its meaning. Cron
+//! libraries read some of them differently, such as `*/2` beside a weekday, or `mon/2`.
+//!
 //! Tested below.
 
 use chrono::{DateTime, Datelike};
@@ -171,6 +174,34 @@ mod tests {
     }
 
     #[test]
+    fn every_spelling_keeps_its_next_run_and_its_stored_form() {
+        // Saturday, 2026-11-28 07:30:59.
+        let now_ms = 1_795_851_059_000;
+        for (text, expected) in [
+            ("* * * * *", "2026-11-28T07:31"),
+            ("30 7 * * *", "2026-11-29T07:30"),
+            ("5/20 7 * * *", "2026-11-28T07:45"),
+            ("*/70000 * * * *", "2026-11-28T08:00"),
+            ("0 3 * * 7", "2026-11-29T03:00"),
+            ("0 3 * * mon-fri", "2026-11-30T03:00"),
+            ("0 3 * * mon/2", "2026-11-29T03:00"),
+            ("0 3 1 * mon", "2026-11-30T03:00"),
+            ("0 3 1 * +1", "2026-11-30T03:00"),
+            ("0 3 1 * fri", "2026-12-01T03:00"),
+            ("0 3 */2 * mon", "2026-12-07T03:00"),
+            ("0 0 31 * *", "2026-12-31T00:00"),
+            ("0 0 29 FEB *", "2028-02-29T00:00"),
+            ("0 0 30 2 mon", "2027-02-01T00:00"),
+            ("@monthly", "2026-12-01T00:00"),
+        ] {
+            let schedule = Schedule::try_from(text.to_owned()).unwrap();
+            let next_ms = schedule.next_after(now_ms).unwrap();
+            assert_eq!(iso_label(next_ms), format!("{expected}:00.000"), "{text}");
+            assert_eq!(String::from(schedule), text);
+        }
+    }
+
+    #[test]
     fn the_latest_run_follows_the_rules_of_cron() {
         // Saturday, 2026-11-28 07:30:59.
         let now_ms = 1_795_851_059_000;
@@ -205,6 +236,8 @@ mod tests {
             ("1, * * * *", "the minute"),
             ("0 0 0 * *", "the day `0`"),
             ("0 0 * * sunday", "the weekday"),
+            ("0 0 L * *", "the day `L`"),
+            ("0 0 * * fri#2", "the weekday"),
             ("0 0 30 2 *", "no such date"),
         ] {
             let error = Schedule::try_from(text.to_owned()).unwrap_err().to_string();
