@@ -84,8 +84,14 @@ def program(meridian):
 
 @pytest.fixture(scope="session")
 def released(pytestconfig):
-    """The path of an earlier release's binary. Without `--released`, a test that uses it is skipped."""
+    """The path of the previous release's binary. Without `--released`, a test that uses it is skipped."""
     return str(binary(pytestconfig, "--released"))
+
+
+@pytest.fixture(scope="session")
+def unfinalized(pytestconfig):
+    """The path of the binary of `--unfinalized`. Without that option, a test that uses it is skipped."""
+    return str(binary(pytestconfig, "--unfinalized"))
 
 
 @pytest.fixture

@@ -31,7 +31,13 @@ OVERRIDES = pytest.StashKey[dict]()
 def pytest_addoption(parser):
     group = parser.getgroup("meridian")
     group.addoption("--meridian", type=pathlib.Path, metavar="PATH", help="the binary under test")
-    group.addoption("--released", type=pathlib.Path, metavar="PATH", help="the binary of an earlier release")
+    group.addoption("--released", type=pathlib.Path, metavar="PATH", help="the previous release's binary")
+    group.addoption(
+        "--unfinalized",
+        type=pathlib.Path,
+        metavar="PATH",
+        help="the binary of a release whose clusters cannot be upgraded node by node",
+    )
     group.addoption(
         "--set",
         action="append",
@@ -142,8 +148,9 @@ def skip_reason(item):
     """Why this machine cannot run the test, or None."""
     if needs_root(item) and os.geteuid() != 0:
         return "requires root"
-    if "released" in item.fixturenames and not item.config.getoption("--released"):
-        return "requires the binary of an earlier release: --released PATH"
+    for name in "released", "unfinalized":
+        if name in item.fixturenames and not item.config.getoption(f"--{name}"):
+            return f"requires the binary of an earlier release: --{name} PATH"
     programs, modules = list(namespaces.PROGRAMS) if needs_namespaces(item) else [], []
     for marker in item.iter_markers("requires"):
         programs += marker.args
@@ -172,7 +179,8 @@ def pytest_pyfunc_call(pyfuncitem):
     config = pyfuncitem.config
     command = [sys.executable, "-m", "pytest", "--quiet", "--capture=no", "-c", str(config.inipath)]
     command.append(f"{config.rootpath}/{pyfuncitem.nodeid}")
-    command += [f"{name}={path}" for name in ("--meridian", "--released") if (path := config.getoption(name))]
+    binaries = "--meridian", "--released", "--unfinalized"
+    command += [f"{name}={path}" for name in binaries if (path := config.getoption(name))]
     settings = config.getoption("--set")
     command += [f"--set={one}" for one in settings if default_of(pyfuncitem, one.split("=")[0]) is not None]
     if status := namespaces.run(command):

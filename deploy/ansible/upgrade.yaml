@@ -8,6 +8,9 @@
     - name: Check the hosts
       ansible.builtin.import_role: {name: meridian, tasks_from: check_cluster.yaml}
 
+    - name: Check the cluster's feature level
+      ansible.builtin.import_role: {name: meridian, tasks_from: refuse_legacy.yaml}
+
     - name: Check the package and the host
       ansible.builtin.assert:
         that: meridian_package_path is file and meridian_host.version is not none

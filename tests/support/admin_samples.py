@@ -1,16 +1,6 @@
-"""Calls the admin routes of a playground, and records the exchanges.
-
-To record the samples of a release, from the root of the repository:
-
-    PYTHONPATH=tests python3 -m support.admin_samples PROGRAM > crates/admin/samples/VERSION.json
-
-The responses are stored as they were received, except that the secrets of access keys are replaced.
-"""
+"""Calls the admin routes of a playground, and records the exchanges."""
 
 import json
-import pathlib
-import sys
-import tempfile
 import urllib.error
 import urllib.request
 
@@ -71,9 +61,7 @@ def identities(record):
     record("put_policy:inline", "policy/own/put", alice | {"document": POLICY})
     record("attach_policy", "policy/reads/attach", alice)
     key = record("add_key", "key/add", alice)
-    temporary = record("add_key:temporary", "key/add", {"role": "job", "session": "nightly", "seconds": 60})
-    for response in (key, temporary):
-        response |= dict.fromkeys(response.keys() & {"secret_access_key", "session_token"}, "replaced")
+    record("add_key:temporary", "key/add", {"role": "job", "session": "nightly", "seconds": 60})
     record("identities", "identities")
     for name, verb in [("disable_key", "off"), ("enable_key", "on"), ("remove_key", "remove")]:
         record(name, f"key/{key['access_key_id']}/{verb}", {})
@@ -189,10 +177,3 @@ def record_all(program, folder):
         for step in (identities, failover, inspection, regional_table, membership):
             step(recorder)
         return recorder.samples
-
-
-if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as directory:
-        samples = record_all(str(pathlib.Path(sys.argv[1]).resolve()), pathlib.Path(directory))
-    lines = (f"{json.dumps(name)}: {json.dumps(sample)}" for name, sample in samples.items())
-    print("{\n" + ",\n".join(lines) + "\n}")

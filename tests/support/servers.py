@@ -22,7 +22,7 @@ REGIONS = ("r", "s", "t")
 TABLE = "notes"
 WRITERS = 10
 WRITES_PER_S = 100
-# The number of writes that `Load.go_on` waits for.
+# The number of writes that `Load.go_on` waits for by default.
 WRITES_BETWEEN = 300
 INDEX = {
     "AttributeDefinitions": [
@@ -147,9 +147,9 @@ class Load:
         if "Item" not in self.ask(self.endpoint, "GetItem", key):
             self.faults.append(f"{identity} was acknowledged and is not found")
 
-    def go_on(self):
-        """Waits until `WRITES_BETWEEN` more writes are acknowledged."""
-        enough = len(self.acknowledged) + WRITES_BETWEEN
+    def go_on(self, writes=WRITES_BETWEEN):
+        """Waits until so many more writes are acknowledged."""
+        enough = len(self.acknowledged) + writes
         until("writes go on", lambda: self.check() or len(self.acknowledged) >= enough)
 
     def check(self):

@@ -187,13 +187,6 @@ impl Actions {
     }
 }
 
-/// Whether a pattern matches no action of DynamoDB except those of bulk put. Older versions refuse such a pattern.
-pub fn is_only_bulk_put(pattern: &str) -> bool {
-    let bulk_put = named_in(SERVICE, "BulkPutItems") | named_in(SERVICE, "StartBulkOperation");
-    let named = matching_actions(pattern, false).unwrap_or_default() & ((1 << NAMES.len()) - 1);
-    named != 0 && named & !bulk_put == 0
-}
-
 /// The actions that a pattern with wildcards matches, ignoring case. A pattern for another service matches none.
 fn matching_actions(pattern: &str, is_negated: bool) -> Result<u128, PolicyError> {
     let (service, name) = match pattern.split_once(':') {

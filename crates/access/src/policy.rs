@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::action::{Action, Actions, is_only_bulk_put};
+use crate::action::{Action, Actions};
 use crate::condition::Condition;
 use crate::context::{Context, Key, RequestContext};
 use crate::document::{Members, PolicyError, texts};
@@ -45,8 +45,6 @@ pub struct Policy {
     statements: Vec<Statement>,
     /// The condition keys that the statements' conditions and variables refer to.
     keys: BTreeSet<Key>,
-    /// The positions in the document, from 0, of the statements that older versions cannot parse.
-    extended_positions: Vec<usize>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -55,7 +53,6 @@ struct Statement {
     /// None in the policy of an identity.
     principals: Option<Principals>,
     actions: Actions,
-    names_bulk_put: bool,
     resources: Vec<Pattern>,
     /// Whether `resources` comes from `NotResource`, so that the statement applies to all other resources.
     is_negated: bool,
@@ -99,29 +96,14 @@ impl Policy {
         members.finish()?;
         let mut ids = BTreeSet::new();
         let mut statements = Vec::with_capacity(elements.len());
-        let mut extended_positions = Vec::new();
         for (position, json) in elements.into_iter().enumerate() {
             let parsed = Statement::parse(json, kind, &version, &mut ids);
             let parsed =
                 parsed.map_err(|error| error.at(&format!("Statement {}", position + 1)))?;
-            if parsed.as_ref().is_none_or(Statement::has_s3_keys) {
-                extended_positions.push(position);
-            }
             statements.extend(parsed.filter(|parsed| !parsed.actions.are_of_other_services()));
         }
         let keys = statements.iter().flat_map(Statement::keys).cloned().collect();
-        Ok(Policy { statements, keys, extended_positions })
-    }
-
-    /// The positions, from 0, of the statements for which older versions refuse the whole document. In
-    /// the policy of a resource they are all about other services, and have no effect.
-    pub fn extended_statements(&self) -> &[usize] {
-        &self.extended_positions
-    }
-
-    /// Whether a statement names an action of bulk put in a way that older versions refuse.
-    pub fn names_bulk_put(&self) -> bool {
-        self.statements.iter().any(|statement| statement.names_bulk_put)
+        Ok(Policy { statements, keys })
     }
 
     /// Whether a condition or a variable refers to a key.
@@ -206,7 +188,6 @@ impl Statement {
         let (json, is_negated) = take_or_negation(&mut members, "Action")?;
         let names = texts(json, "Action")?;
         let actions = Actions::parse(&names, is_negated)?;
-        let names_bulk_put = names.iter().any(|pattern| is_only_bulk_put(pattern));
         let (json, is_negated) = take_or_negation(&mut members, "Resource")?;
         let resources = texts(json, "Resource")?;
         resources.iter().try_for_each(|text| check_resource(text))?;
@@ -222,15 +203,8 @@ impl Statement {
         members.finish()?;
         let parsed = patterns(&resources).and_then(|resources| {
             let conditions = parse_conditions(conditions)?;
-            let parsed = Statement {
-                effect,
-                principals,
-                actions,
-                names_bulk_put,
-                resources,
-                is_negated,
-                conditions,
-            };
+            let parsed =
+                Statement { effect, principals, actions, resources, is_negated, conditions };
             parsed.check_keys(kind, version).map(|()| parsed)
         });
         if actions.are_of_other_services() { Ok(parsed.ok()) } else { parsed.map(Some) }

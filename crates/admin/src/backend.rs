@@ -265,6 +265,10 @@ pub enum AdminCall {
     },
     /// Raises the cluster to the highest feature level.
     FinalizeUpgrade,
+    /// Lists what would expire in the node's region without the hold on old backups.
+    HeldBackups,
+    /// Releases the hold on old backups.
+    ReleaseOldBackups,
     /// Marks a region Lost.
     RegionFail {
         region: String,

@@ -20,8 +20,6 @@ pub enum RegionChange {
     Fail,
     /// A failback, or the abort of an evacuation.
     Failback,
-    /// A failback that may run below feature level 3, where it first marks an Active region Lost.
-    UnfencedFailback,
 }
 
 /// A region is in a state that the drill did not cause.
@@ -56,23 +54,20 @@ pub fn explains(claim: &RegionClaim, region: &RegionSummary, auto_fail: bool) ->
 
 /// The epochs and states through which a change can take a region, beginning with the present one.
 pub fn outcomes(region: &RegionSummary, change: RegionChange) -> Vec<(u64, String)> {
-    use RegionChange::{Evacuate, Fail, Failback, UnfencedFailback};
+    use RegionChange::{Evacuate, Fail, Failback};
     let next: &[(u64, &str)] = match (change, region.state.as_str()) {
-        // From feature level 3 on, an abort advances the epoch of the Draining region first.
+        // An abort advances the epoch of the Draining region first.
         (Evacuate, "Active") => {
             &[(1, "Draining"), (2, "Evacuated"), (2, "Active"), (2, "Draining"), (3, "Active")]
         }
-        (Evacuate | Failback | UnfencedFailback, "Draining") => {
+        (Evacuate | Failback, "Draining") => {
             &[(1, "Evacuated"), (1, "Active"), (1, "Draining"), (2, "Active")]
         }
         (Evacuate, _) => &[],
         // For a Lost region, this confirms an automatic loss.
         (Fail, _) => &[(1, "Lost")],
-        (UnfencedFailback, "Active") => {
-            &[(1, "Active"), (1, "Lost"), (2, "Recovering"), (3, "Active")]
-        }
-        (Failback, "Active") | (Failback | UnfencedFailback, "Recovering") => &[(1, "Active")],
-        (Failback | UnfencedFailback, _) => &[(1, "Recovering"), (2, "Active")],
+        (Failback, "Active" | "Recovering") => &[(1, "Active")],
+        (Failback, _) => &[(1, "Recovering"), (2, "Active")],
     };
     let all = std::iter::once((0, region.state.as_str())).chain(next.iter().copied());
     all.map(|(steps, state)| (region.epoch + steps, state.to_owned())).collect()
@@ -152,13 +147,9 @@ mod tests {
 
     #[test]
     fn an_operators_failover_during_the_failback_of_an_active_region_is_not_claimed() {
-        let claims_loss = |change| {
-            let expected = outcomes(&view("Active", 4), change);
-            let claim = RegionClaim { expected, disrupted: true, had_outage: true };
-            explains(&claim, &view("Lost", 5), false)
-        };
-        assert!(!claims_loss(RegionChange::Failback));
-        assert!(claims_loss(RegionChange::UnfencedFailback));
+        let expected = outcomes(&view("Active", 4), RegionChange::Failback);
+        let claim = RegionClaim { expected, disrupted: true, had_outage: true };
+        assert!(!explains(&claim, &view("Lost", 5), false));
     }
 
     #[test]

@@ -2,18 +2,13 @@
 //!
 //! # Invariants
 //!
-//! - Callers branch on the code. Only this module reads a message, and only that of a release that sends no code.
-//! - Nodes keep the wording that is recognized here, because the tools of those releases depend on it.
+//! - Callers branch on the code, never on the message.
 //!
-//! Tested by `samples.rs`.
+//! Tested below.
 
 use crate::body::{Body, responses};
 use crate::open_enum::open_enum;
 use serde::{Deserialize, Serialize};
-
-/// The text before the cluster id when a node refuses a second bootstrap, in 0.3.0 and in earlier releases.
-const ALREADY_BOOTSTRAPPED: [&str; 2] =
-    ["the cluster was already bootstrapped, as ", "the cluster was founded already, as "];
 
 open_enum! {
     /// See `docs/reference/admin-api.md` for the meaning of each code.
@@ -54,7 +49,6 @@ responses!(ErrorResponse);
 pub struct ErrorResponse {
     /// A message for people. Its wording may change.
     pub error: String,
-    /// Absent before 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<ErrorCode>,
     /// With `already_bootstrapped`: the existing cluster.
@@ -70,33 +64,30 @@ impl ErrorResponse {
         ErrorResponse { error: message.to_owned(), code: Some(code), ..ErrorResponse::default() }
     }
 
-    /// Reads the response of any release, or the plain text of a health check or a proxy. The result has a code.
+    /// Reads the response of a node or router, or the plain text of a health check or a proxy. The result has a code.
     pub(crate) fn read(status: u16, body: &[u8]) -> Self {
         match ErrorResponse::from_json(&serde_json::from_slice(body).unwrap_or_default()) {
             Ok(response) if response.code.is_some() => response,
-            Ok(response) => ErrorResponse::from_old_release(status, &response.error),
+            Ok(response) => ErrorResponse::new(ErrorCode::of_status(status), &response.error),
             Err(_) => {
                 ErrorResponse::new(ErrorCode::of_status(status), &String::from_utf8_lossy(body))
             }
         }
     }
+}
 
-    fn from_old_release(status: u16, message: &str) -> Self {
-        let rest = ALREADY_BOOTSTRAPPED.iter().find_map(|words| message.strip_prefix(words));
-        let cluster_id = rest.and_then(|rest| rest.split(|c: char| !c.is_ascii_hexdigit()).next());
-        let code = match status {
-            400 if message.starts_with("`at`: ") => ErrorCode::TimeNotArchived,
-            403 if message.starts_with("the cluster secret is missing") => {
-                ErrorCode::SecretRequired
-            }
-            404 if message.starts_with("there is no table") => ErrorCode::TableNotFound,
-            404 if message == "no such admin call" => ErrorCode::UnknownRoute,
-            409 if cluster_id.is_some() => ErrorCode::AlreadyBootstrapped,
-            _ => ErrorCode::of_status(status),
-        };
-        ErrorResponse {
-            cluster_id: cluster_id.map(str::to_owned),
-            ..ErrorResponse::new(code, message)
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_code_comes_from_the_body_or_else_from_the_status() {
+        let error =
+            ErrorResponse::read(404, br#"{"error": "no table t", "code": "table_not_found"}"#);
+        assert_eq!(error.code, Some(ErrorCode::TableNotFound));
+        assert_eq!(
+            ErrorResponse::read(503, b"starting"),
+            ErrorResponse::new(ErrorCode::Unavailable, "starting")
+        );
     }
 }

@@ -47,12 +47,12 @@ pub enum FaultKind {
         /// The delay that is added to each round trip.
         delay_ms: u64,
     },
-    /// Peer traffic between the target region and one other region is dropped. Requires feature level 4.
+    /// Peer traffic between the target region and one other region is dropped.
     Cut {
         /// The region at the other end of the link.
         peer_region: String,
     },
-    /// Peer traffic between the target region and one other region is limited. Requires feature level 4.
+    /// Peer traffic between the target region and one other region is limited.
     Bandwidth {
         /// The region at the other end of the link.
         peer_region: String,
@@ -276,9 +276,8 @@ pub struct NodeFaults {
     /// The id of the node's process on its host.
     pub pid: u32,
     pub allow_faults: bool,
-    /// Whether the node's configuration states `allow_faults`. Releases before 0.6.0 do not report this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub is_allow_faults_set: Option<bool>,
+    /// Whether the node's configuration states `allow_faults`.
+    pub is_allow_faults_set: bool,
     pub faults: Vec<ActiveFault>,
 }
 
@@ -309,7 +308,6 @@ mod tests {
         assert_eq!(serde_json::to_value(&request).unwrap(), body);
     }
 
-    /// An older node would ignore a new field of `isolate`, and cut every link.
     #[test]
     fn the_faults_of_a_link_are_kinds_of_their_own() {
         let cut = FaultKind::Cut { peer_region: "b".into() };

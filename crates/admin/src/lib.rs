@@ -2,10 +2,10 @@
 //!
 //! # Invariants
 //!
-//! - Nodes and tools share these types, and the tools read the responses of every earlier release.
+//! - Nodes and tools share these types, and the tools read the responses of every release from 0.6.0 on.
 //! - `openapi.json` is generated from the types. A test fails if it is out of date.
 //!
-//! Tested beside the code, and by `calls/samples.rs` against the recorded responses of a release.
+//! Tested beside the code.
 
 pub mod assessment;
 pub mod backend;

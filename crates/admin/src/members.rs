@@ -50,11 +50,10 @@ fn merge_members(known: Cluster, response: &Regions) -> Cluster {
     for listed in &response.regions {
         let current = region(Some(&known), listed, "");
         let index = cluster.regions.iter().position(|region| region.name == current.name);
-        let is_removed = listed.state == RegionState::Lost
-            && listed.endpoints.as_ref().is_some_and(Vec::is_empty);
+        let is_removed = listed.state == RegionState::Lost && listed.endpoints.is_empty();
         match index {
             Some(index) if is_removed => drop(cluster.regions.remove(index)),
-            // The region's nodes have not registered yet, or the responding node's release does not list them.
+            // The region's nodes have not registered yet.
             _ if current.nodes.is_empty() => {}
             Some(index) => update(&mut cluster.regions[index], current.nodes),
             None => cluster.regions.push(current),
@@ -92,7 +91,7 @@ pub fn cluster_from_response(
     regions.retain(|region| !region.nodes.is_empty());
     anyhow::ensure!(
         !regions.is_empty(),
-        "the nodes do not report their addresses, because their release is too old"
+        "the responding node lists no members, because it has not joined a cluster yet; see `meridian status`"
     );
     regions.sort_by_key(file_order);
     Ok(Cluster {
@@ -109,7 +108,7 @@ pub fn cluster_from_response(
 
 fn region(known: Option<&Cluster>, listed: &types::Region, example_url: &str) -> Region {
     let name = listed.name.clone();
-    let nodes = listed.endpoints.iter().flatten();
+    let nodes = listed.endpoints.iter();
     let nodes: Vec<Node> = nodes.filter_map(|listed| node(known, listed, example_url)).collect();
     Region { name, endpoints: nodes.iter().map(|node| node.endpoint.clone()).collect(), nodes }
 }
@@ -139,7 +138,7 @@ mod tests {
     fn regions(list: &[(&str, Vec<NodeEndpoints>)]) -> Regions {
         let regions = list.iter().map(|(name, nodes)| types::Region {
             name: (*name).to_owned(),
-            endpoints: Some(nodes.clone()),
+            endpoints: nodes.clone(),
             ..types::Region::default()
         });
         Regions { regions: regions.collect(), ..Regions::default() }
@@ -206,7 +205,7 @@ mod tests {
                 ""
             )
             .is_err(),
-            "an older release"
+            "a region without endpoints"
         );
         let encrypted = regions(&[("b", vec![node(1, 1)])]);
         let encrypted = cluster_from_response(None, &encrypted, "https://h:101").unwrap();

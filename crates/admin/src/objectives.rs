@@ -4,7 +4,6 @@
 
 use crate::calls;
 use crate::client::CallError;
-use crate::error::ErrorCode;
 use crate::members::signed_client;
 use crate::types::{Objectives, UnmatchedSelector};
 use futures_util::future::{BoxFuture, join_all, select_ok};
@@ -13,7 +12,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Merges the regions that respond, and fails if none does. Nodes before 0.5.0 have no objectives.
+/// Merges the regions that respond, and fails if none does.
 pub async fn of_cluster(cluster: &Cluster) -> anyhow::Result<Objectives> {
     refreshed(cluster, None).await
 }
@@ -65,11 +64,7 @@ async fn query_region(cluster: &Cluster, nodes: &[Node]) -> Result<Objectives, C
 
 async fn query_node(cluster: &Cluster, node: &Node) -> Result<Objectives, CallError> {
     let client = signed_client(cluster, &node.admin, TIMEOUT);
-    let call = calls::objectives();
-    match client.send(&call).await {
-        Err(CallError::Refused { code: ErrorCode::UnknownRoute, .. }) => Ok(Objectives::default()),
-        result => result,
-    }
+    client.send(&calls::objectives()).await
 }
 
 /// Tables of the same name get the strictest limits. A region that has missed a change of the objectives is ignored.

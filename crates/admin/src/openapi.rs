@@ -1,7 +1,7 @@
 //! Generates `openapi.json` from the routes and their types. Only tests compile this, so that the binary needs no
 //! schema library.
 
-use crate::body::{Body, InvalidBody};
+use crate::body::Body;
 use crate::error::ErrorResponse;
 use http::Method;
 use schemars::generate::SchemaSettings;
@@ -21,17 +21,11 @@ pub struct Route {
 pub struct BodyType {
     reference: fn(&mut SchemaGenerator) -> Schema,
     schema: fn(&mut SchemaGenerator) -> Schema,
-    /// Decodes JSON and encodes the result.
-    pub round_trip: fn(&Value) -> Result<Value, InvalidBody>,
 }
 
 impl BodyType {
     pub fn of<T: Body + JsonSchema>() -> BodyType {
-        BodyType {
-            reference: SchemaGenerator::subschema_for::<T>,
-            schema: T::json_schema,
-            round_trip: |json| Ok(T::from_json(json)?.to_json()),
-        }
+        BodyType { reference: SchemaGenerator::subschema_for::<T>, schema: T::json_schema }
     }
 
     fn content(&self, generator: &mut SchemaGenerator) -> Value {

@@ -23,7 +23,6 @@ use meridian_api::{
 };
 use meridian_base::{BackupId, LogIndex, NodeId, PartitionId, Position, RegionId, TableId};
 use meridian_control::NodeAddresses;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
     ArchiveOwner, BackupAddress, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest,
     Command, ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId,
@@ -46,10 +45,6 @@ const NOT_HERE: BackendError = BackendError::Internal;
 impl Backend for Nowhere {
     fn request_memory(&self) -> &RequestMemory {
         unreachable!("a put reads no item")
-    }
-
-    fn feature_level(&self) -> FeatureLevel {
-        FeatureLevel::LATEST
     }
 
     fn has_region(&self, _: &str) -> bool {

@@ -23,7 +23,6 @@ use async_trait::async_trait;
 use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::backup_plan::RequiredRecovery;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{
     ArchiveOwner, BackupAddress, BackupRecord, BulkCaller, BulkPuts, BulkRecord, BulkRequest,
     ExportRecord, ExportRequest, ImportRecord, ImportRequest, IndexRecord, JobId, KinesisChange,
@@ -228,9 +227,6 @@ pub trait Backend: Send + Sync {
     fn out_of_service(&self) -> Option<String> {
         None
     }
-
-    /// The feature level of the cluster, as far as this node knows it.
-    fn feature_level(&self) -> FeatureLevel;
 
     /// Whether any table has not yet inherited the resource policy of the table that it replaced.
     fn lacks_policies(&self) -> bool {

@@ -18,7 +18,6 @@ use crate::restore::restores::Restores;
 use meridian_admin::types::DeleteArchivedRequest;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::ArchiveOwner;
 use meridian_control::time::iso_label;
 
@@ -32,8 +31,6 @@ impl Restores {
         request: DeleteArchivedRequest,
     ) -> Result<(), RestoreError> {
         let DeleteArchivedRequest { cluster, region, number, backup, vault } = request;
-        let allowed = self.archive.node.feature_level().require(Feature::Manifests);
-        allowed.map_err(|error| RestoreError::Refused(error.to_string()))?;
         self.require_store(vault.as_deref())?;
         let mut owner = ArchiveOwner { cluster, region, vault };
         if let Some(incarnation) = owner.stated_incarnation() {

@@ -20,7 +20,6 @@ use meridian_archive::{
 };
 use meridian_base::{Clock, PartitionId, TableId, boxed};
 use meridian_control::copy_origin::BackupFacts;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     ArchiveOwner, BackupAddress, BackupCommand, BackupKind, BackupRecord, Command, PartitionRecord,
     RegionState, RestoreSource, ScrubFinding, TableRecord,
@@ -216,7 +215,7 @@ impl Archive {
     /// [`ArchiveOptions::tail_age`]; none while partitions upload all their changes themselves.
     pub(crate) fn tail_age(&self) -> Option<Duration> {
         let age = self.settings.as_ref()?.tail_age;
-        (!age.is_zero() && self.node.feature_level().allows(Feature::Bundles)).then_some(age)
+        (!age.is_zero()).then_some(age)
     }
 
     pub(crate) fn sweep_interval(&self) -> Duration {
@@ -307,7 +306,6 @@ impl Archive {
         };
         if let (Subject::Table(table), Some(partition)) = (subject, name.partition())
             && self.own_archive() == Some(ArchiveOwner { cluster, region, vault: None })
-            && self.node.feature_level().allows(Feature::Manifests)
         {
             let finding = ScrubFinding::Suspected { base_min: base_min_to_supersede(&name) };
             // If this is lost, the next reader or the next scrub finds the damage again.
@@ -359,9 +357,7 @@ impl Archive {
         let mut meta = self.table_meta(state, table);
         // The description of a system backup is part of its table's history.
         if backup.kind == BackupKind::User {
-            let level = self.node.feature_level();
-            meta.local_settings =
-                BackupFacts::of(backup).add_to_settings(meta.local_settings, level);
+            meta.local_settings = BackupFacts::of(backup).add_to_settings(meta.local_settings);
         }
         TableMeta {
             at_ms: backup.at_ms,
@@ -383,7 +379,7 @@ impl Archive {
         let Some(recovery) = table.own.recovery else {
             return Ok(None);
         };
-        // Earlier releases enabled recovery during a backfill.
+        // A stored record may have recovery enabled during a backfill.
         if self.node.control.region_state().is_incomplete(table) {
             return Ok(None);
         }

@@ -16,7 +16,6 @@ use crate::objects::{ObjectError, Objects, separate_damage};
 use async_trait::async_trait;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::{BackupId, PartitionId, Position, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{MANIFEST_ITSELF, RegionState, ScrubFinding};
 use meridian_control::table::TableStatus;
 use meridian_replica::tasks::leader_tasks::NextTick;
@@ -144,9 +143,6 @@ impl Auditor {
         partition: PartitionId,
         base_min: u64,
     ) -> Result<(), String> {
-        if !self.archive.node.feature_level().allows(Feature::Manifests) {
-            return Ok(());
-        }
         let finding = ScrubFinding::Suspected { base_min };
         self.archive.record_finding(table, partition, finding).await.map_err(|it| it.to_string())
     }
@@ -156,13 +152,12 @@ impl Auditor {
         if !self.lost.is_empty() {
             let state = self.archive.node.control.region_state();
             let targets = targets(&state);
-            let records_damage = self.archive.node.feature_level().allows(Feature::Manifests);
             let is_repaired = |target: &Target| match *target {
-                Target::History(table, partition) if records_damage => {
+                Target::History(table, partition) => {
                     let table = state.table_by_id(table);
                     table.and_then(|it| it.unrepaired_damage(partition)).is_none()
                 }
-                Target::History(..) | Target::Backup(_) => false,
+                Target::Backup(_) => false,
             };
             self.lost.retain(|target| targets.contains(target) && !is_repaired(target));
         }

@@ -27,6 +27,7 @@ pub mod folder_store;
 pub mod inventory;
 pub mod jobs;
 mod last_windows;
+pub mod legacy;
 pub mod objects;
 pub mod plans;
 pub mod restore;

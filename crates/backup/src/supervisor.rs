@@ -4,7 +4,8 @@ use crate::archive::Archive;
 use crate::archiving::archiver::{Archiver, ClockSteps};
 use crate::archiving::log::LogWriter;
 use crate::backups::backup_writer::BackupWriter;
-use crate::restore::partition::{Interrupted, PartitionRestore};
+use crate::legacy;
+use crate::restore::partition::PartitionRestore;
 use crate::restore::restorer::Restorer;
 use async_trait::async_trait;
 use meridian_archive::Subject;
@@ -31,8 +32,6 @@ pub struct ArchiveSupervisor {
     /// Stands in for the archiver's report while the archiver cannot start.
     unarchived_report: Option<TaskReporter>,
     restoring: Option<(u64, Task)>,
-    /// Shows why a restore cannot start.
-    unconfigured_report: Option<TaskReporter>,
     backing_up: BTreeMap<BackupId, (u64, Task)>,
 }
 
@@ -46,7 +45,6 @@ impl ArchiveSupervisor {
             archiving: None,
             unarchived_report: None,
             restoring: None,
-            unconfigured_report: None,
             backing_up: BTreeMap::new(),
         }
     }
@@ -156,34 +154,28 @@ impl ArchiveSupervisor {
         true
     }
 
-    /// Starts or stops the restorer. Returns false if this must be retried.
-    fn reconcile_restorer(&mut self, term: u64, table: &TableRecord) -> bool {
+    /// Starts or stops the restorer.
+    fn reconcile_restorer(&mut self, term: u64, table: &TableRecord) {
         let partition = self.hosted.spec.partition;
         let restore = table.restore.as_ref().filter(|r| r.pending.contains(&partition));
         let Some(restore) = restore else {
-            (self.restoring, self.unconfigured_report) = (None, None);
-            return true;
+            self.restoring = None;
+            return;
         };
         if self.restoring.as_ref().is_some_and(|(old, _)| *old == term) {
-            return true;
+            return;
         }
         self.restoring = None;
-        let source = restore.source.clone();
-        let objects = self.archive.objects_of_source(&source).filter(|_| !restore.is_bulk);
-        if objects.is_none() && !restore.is_bulk {
-            let report = self
-                .unconfigured_report
-                .get_or_insert_with(|| self.hosted.tasks.begin("restore", "source"));
-            report.record_failure(Interrupted::Unconfigured.to_string());
-            return false;
-        }
-        self.unconfigured_report = None;
         let archive = Arc::clone(&self.archive);
         let hosted = Arc::clone(&self.hosted);
-        let restore = PartitionRestore::new(archive, hosted.spec.clone(), source);
-        let task = Restorer { restore, hosted, objects }.start();
+        let task = if restore.is_bulk {
+            let restore =
+                PartitionRestore::new(archive, hosted.spec.clone(), restore.source.clone());
+            Restorer { restore, hosted }.start()
+        } else {
+            Task::start_background(legacy::fail_restore(archive, table.id, partition))
+        };
         self.restoring = Some((term, task));
-        true
     }
 }
 
@@ -197,14 +189,16 @@ impl LeaderTask for ArchiveSupervisor {
     async fn tick(&mut self, term: Option<u64>) -> Result<NextTick, String> {
         let state = self.archive.node.control.region_state();
         let (Some(term), Some(table)) = (term, state.table_by_id(self.hosted.spec.table)) else {
-            (self.archiving, self.restoring, self.unconfigured_report) = (None, None, None);
+            self.archiving = None;
+            self.restoring = None;
             self.unarchived_report = None;
             self.backing_up.clear();
             return Ok(None);
         };
         let archived = self.reconcile_archiver(term, table).await;
         let backed_up = self.reconcile_backup_writers(term, &state).await;
-        let is_settled = self.reconcile_restorer(term, table) && archived && backed_up;
+        self.reconcile_restorer(term, table);
+        let is_settled = archived && backed_up;
         Ok((!is_settled).then_some(RETRY_INTERVAL))
     }
 }

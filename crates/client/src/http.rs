@@ -38,7 +38,7 @@ use crate::aws_profile::Environment;
 use crate::route::Route;
 use crate::tls::{MaybeTls, Trust};
 
-/// The header that names the region whose node responded. Before release 0.6.0, only routers add it.
+/// The header that names the region whose node responded.
 pub const REGION_HEADER: &str = "x-meridian-region";
 /// The header in which an overloaded server asks for a backoff, in milliseconds.
 pub const RETRY_AFTER_HEADER: &str = "x-amz-retry-after";

@@ -19,7 +19,6 @@ use meridian_admin::types::{
 };
 use meridian_base::boxed;
 use meridian_base::{NodeId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::comparison::{
     ComparisonRequest as Request, ComparisonResponse as Response, Difference, Subject,
@@ -33,12 +32,6 @@ use std::time::Duration;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the other calls wait for a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
-
-fn require_level(node: &NodeContext) -> Result<(), AdminError> {
-    node.feature_level()
-        .require(Feature::Comparison)
-        .map_err(|e| AdminError::Refused(e.to_string()))
-}
 
 /// Whether the reported differences name the keys of their items.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,30 +60,21 @@ async fn call_region(
 }
 
 #[boxed]
-pub async fn show(
-    comparator: &Arc<Comparator>,
-    with_keys: bool,
-) -> Result<Comparisons, AdminError> {
-    require_level(&comparator.node)?;
+pub async fn show(comparator: &Arc<Comparator>, with_keys: bool) -> Comparisons {
     let keys = if with_keys { Keys::Included } else { Keys::Omitted };
-    Ok(collect(comparator, keys, NODE_TIMEOUT).await)
+    collect(comparator, keys, NODE_TIMEOUT).await
 }
 
-/// The results for `admin status`, which are empty until the upgrade is finalized.
+/// The results for `admin status`.
 #[boxed]
 pub async fn for_status(comparator: &Arc<Comparator>) -> Comparisons {
-    if require_level(&comparator.node).is_err() {
-        return Comparisons::default();
-    }
     collect(comparator, Keys::Omitted, STATUS_TIMEOUT).await
 }
 
 /// Copies the differences that the other nodes of the region know.
 pub(crate) async fn synchronize(comparator: &Arc<Comparator>) {
-    if comparator.node.feature_level().allows(Feature::SharedDifferences) {
-        collect(comparator, Keys::Omitted, NODE_TIMEOUT).await;
-        comparator.save().await;
-    }
+    collect(comparator, Keys::Omitted, NODE_TIMEOUT).await;
+    comparator.save().await;
 }
 
 async fn collect(comparator: &Arc<Comparator>, keys: Keys, timeout: Duration) -> Comparisons {
@@ -173,7 +157,6 @@ pub async fn start(
     table: Option<&str>,
     run: Option<u64>,
 ) -> Result<ComparisonsStarted, AdminError> {
-    require_level(&comparator.node)?;
     // The caller skips a region that does not find the table.
     let state = comparator.node.await_region_quorum().await?;
     let ids = |name: &str| {
@@ -185,7 +168,6 @@ pub async fn start(
         if ids.is_empty() { Err(AdminError::table_not_found(name)) } else { Ok(ids) }
     };
     let tables = table.map(ids).transpose()?;
-    let run = run.filter(|_| comparator.node.feature_level().allows(Feature::ComparisonRuns));
     let request = match run {
         Some(run) => Request::Run { run, tables: tables.clone() },
         None => Request::Start { tables: tables.clone() },
@@ -213,7 +195,6 @@ pub async fn replace(
     comparator: &Arc<Comparator>,
     request: ReplaceReplicaRequest,
 ) -> Result<ReplicaReplaced, AdminError> {
-    require_level(&comparator.node)?;
     let ReplaceReplicaRequest { partition, node: target, from } = request;
     let mut known =
         collect(comparator, Keys::Omitted, NODE_TIMEOUT).await.differing_replicas.into_iter();

@@ -77,7 +77,7 @@ pub struct Attempt {
 pub struct Schedule {
     interval_ms: Option<u64>,
     records: BTreeMap<Subject, Record>,
-    /// `None` until the feature level allows it.
+    /// `None` until results are first shared or merged.
     shared: Option<SharedResults>,
     runs: VecDeque<Run>,
     is_unsaved: bool,

@@ -13,7 +13,6 @@ use super::sessions::{Hashing, Session, log_index};
 use crate::state::Comparator;
 use bytes::Bytes;
 use meridian_base::{Hlc, NodeId, PartitionId, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_model::KeyRange;
 use meridian_partition::comparison::{DigestPage, digest_of, has_parked, marker, repair_change};
@@ -176,12 +175,9 @@ pub async fn handle(
                 PartitionId(partition),
                 sources,
             ));
-            let sends_refusals = node.feature_level().allows(Feature::ReplacementRefusals);
             match task.await.map_err(|e| e.to_string())? {
                 Ok(()) => Response::Done,
-                Err(ReplaceError::Refused(reason)) if sends_refusals => {
-                    Response::Refused(reason.to_owned())
-                }
+                Err(ReplaceError::Refused(reason)) => Response::Refused(reason.to_owned()),
                 Err(error) => return Err(error.to_string()),
             }
         }
@@ -259,17 +255,15 @@ pub(super) fn current_schedule(
     comparator: &Comparator,
 ) -> Result<MutexGuard<'_, Schedule>, String> {
     let node = &comparator.node;
-    node.feature_level().require(Feature::Comparison).map_err(|e| e.to_string())?;
-    if node.control.region_freshness.get() != Freshness::Confirmed {
+    let is_confirmed = node.control.region_freshness.get() == Freshness::Confirmed;
+    if !is_confirmed || !node.control.global_state().is_supported() {
         return Err("it has not caught up with its region".to_owned());
     }
     // Read the catalog under the lock, so that an older catalog never follows a newer one.
     let mut schedule = comparator.schedule();
     let (coordinated, all) = subjects(node);
     schedule.assign(coordinated, node.options.clock.now_ms());
-    if node.feature_level().allows(Feature::SharedDifferences) {
-        schedule.share(&all);
-    }
+    schedule.share(&all);
     Ok(schedule)
 }
 

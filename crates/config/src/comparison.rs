@@ -38,7 +38,7 @@ impl ComparisonConfig {
         ComparisonConfig { interval_s, bytes_per_s_max }
     }
 
-    /// Omits the defaults, so that older releases can read the file.
+    /// Omits the defaults.
     pub(super) fn to_lines(self) -> impl Iterator<Item = String> {
         let all = [
             (INTERVAL, self.interval_s, INTERVAL_S_DEFAULT),

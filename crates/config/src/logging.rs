@@ -12,15 +12,6 @@ use tracing_subscriber::fmt::MakeWriter;
 /// Replaces the filter of the installed logger.
 static REFILTER: OnceLock<Box<dyn Fn(EnvFilter) + Send + Sync>> = OnceLock::new();
 
-/// The former and the current log target of each module that was moved out of the crate `server`.
-const MOVED_MODULES: [(&str, &str); 3] = [
-    ("meridian_server::config", "meridian_config"),
-    ("meridian_server::logging", "meridian_config::logging"),
-    ("meridian_server::router", "meridian_router"),
-];
-/// The folders into which the router's former top-level modules were grouped.
-const ROUTER_FOLDERS: [&str; 4] = ["listeners", "nodes", "requests", "steering"];
-
 /// True when `filter` is a level or a list of `target=level`.
 pub fn filter_is_valid(filter: &str) -> bool {
     !filter.trim().is_empty() && EnvFilter::builder().parse(filter).is_ok()
@@ -107,46 +98,8 @@ pub fn set_filter(filter: &str) {
 fn effective_filter(filter: &str) -> EnvFilter {
     let from_environment = std::env::var(EnvFilter::DEFAULT_ENV)
         .ok()
-        .and_then(|filter| EnvFilter::builder().parse(with_moved_targets(&filter)).ok());
-    from_environment.unwrap_or_else(|| EnvFilter::new(with_moved_targets(&with_libraries(filter))))
-}
-
-/// Extends a filter so that directives for the targets of releases before 0.6.0 select the same events.
-fn with_moved_targets(filter: &str) -> String {
-    let target_length = |directive: &&str| directive.find(['[', '=']).unwrap_or(directive.len());
-    let mut directives = Vec::from_iter(filter.split(',').map(str::trim));
-    // The later of two directives for one target wins. The derived directives therefore go from least to most specific,
-    // and the operator's original filter comes last.
-    directives.sort_by_key(target_length);
-    let mut extended = String::new();
-    for directive in directives {
-        let (target, settings) = directive.split_at(target_length(&directive));
-        for moved in moved_targets(target) {
-            extended += &format!("{moved}{settings},");
-        }
-    }
-    extended + filter
-}
-
-/// The current log targets of the events that `target` selected before their modules were moved out of `server`.
-fn moved_targets(target: &str) -> Vec<String> {
-    // A filter matches by prefix. A prefix of `meridian_` selects the new crates by itself.
-    if target.len() <= "meridian_".len() {
-        return Vec::new();
-    }
-    let whole = MOVED_MODULES.iter().filter(|(old, _)| old.starts_with(target));
-    let mut targets = Vec::from_iter(whole.map(|(_, new)| (*new).to_owned()));
-    if let Some(module) = target.strip_prefix("meridian_server::config::") {
-        targets.push(format!("meridian_config::{module}"));
-    }
-    if let Some(module) = target.strip_prefix("meridian_server::router::") {
-        // `node` must not select the whole folder `nodes`.
-        if !ROUTER_FOLDERS.iter().any(|folder| folder.starts_with(module)) {
-            targets.push(format!("meridian_router::{module}"));
-        }
-        targets.extend(ROUTER_FOLDERS.map(|folder| format!("meridian_router::{folder}::{module}")));
-    }
-    targets
+        .and_then(|filter| EnvFilter::builder().parse(filter).ok());
+    from_environment.unwrap_or_else(|| EnvFilter::new(with_libraries(filter)))
 }
 
 /// A bare level applies to Meridian's own crates, because libraries log their internals at levels
@@ -164,35 +117,6 @@ fn with_libraries(filter: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Whether a filter lets a debug event of the router's module `node`, and one of the module `tls`, through.
-    fn shows_debug(filter: &str) -> [bool; 2] {
-        let filter = EnvFilter::builder().parse(with_moved_targets(filter)).unwrap();
-        let subscriber = tracing_subscriber::fmt().with_env_filter(filter).finish();
-        tracing::subscriber::with_default(subscriber, || {
-            [
-                tracing::enabled!(target: "meridian_router::nodes::node", tracing::Level::DEBUG),
-                tracing::enabled!(target: "meridian_config::tls", tracing::Level::DEBUG),
-            ]
-        })
-    }
-
-    #[test]
-    fn filters_that_name_former_targets_keep_working() {
-        for (filter, expected) in [
-            ("info", [false, false]),
-            ("info,meridian_server=debug", [true, true]),
-            ("meridian_server::router", [true, false]),
-            ("info,meridian_server::router::node=debug", [true, false]),
-            ("info,meridian_server::router::probe=debug", [false, false]),
-            ("info,meridian_server::config::tls=debug", [false, true]),
-            ("info,meridian_server::http=debug", [false, false]),
-            ("meridian_server::router=warn,meridian_server=debug", [false, true]),
-            ("meridian_router=debug,meridian_server=warn", [true, false]),
-        ] {
-            assert_eq!(shows_debug(filter), expected, "{filter}");
-        }
-    }
 
     #[test]
     fn filters_are_checked_and_libraries_quieted() {

@@ -62,6 +62,7 @@ struct RawNodeConfig {
     require_s3_permissions: Field<bool>,
     require_named_keys: Field<bool>,
     require_admin_nonces: Field<bool>,
+    upgrade_without_rollback: Field<bool>,
     allow_faults: Field<bool>,
     latency_ms: Field<u64>,
     disk_free_bytes_min: Field<u64>,
@@ -154,10 +155,12 @@ pub struct NodeConfig {
     pub require_access_keys: bool,
     /// Whether imports and exports need a policy that allows their `s3:` actions.
     pub require_s3_permissions: bool,
-    /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
-    pub require_named_keys: Option<bool>,
-    /// Whether a signed admin call without TLS needs a nonce. None for the default of the cluster.
-    pub require_admin_nonces: Option<bool>,
+    /// Whether a `KMSMasterKeyId` that would have no effect is refused.
+    pub require_named_keys: bool,
+    /// Whether a signed admin call without TLS needs a nonce.
+    pub require_admin_nonces: bool,
+    /// Whether the node may open, and irreversibly upgrade, a data directory that was not finalized with 0.6.0 or later.
+    pub upgrade_without_rollback: bool,
     /// Whether operators may inject faults. None permits only the blackhole of a drill.
     pub allow_faults: Option<bool>,
     /// The round-trip time that is injected between regions.
@@ -414,8 +417,12 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
     });
     let require_s3_permissions =
         validator.or_default("require_s3_permissions", raw.require_s3_permissions, false);
-    let require_named_keys = validator.optional("require_named_keys", raw.require_named_keys);
-    let require_admin_nonces = validator.optional("require_admin_nonces", raw.require_admin_nonces);
+    let require_named_keys =
+        validator.or_default("require_named_keys", raw.require_named_keys, true);
+    let require_admin_nonces =
+        validator.or_default("require_admin_nonces", raw.require_admin_nonces, true);
+    let upgrade_without_rollback =
+        validator.or_default("upgrade_without_rollback", raw.upgrade_without_rollback, false);
     let allow_faults = validator.optional("allow_faults", raw.allow_faults);
     let read_leases = validator.or_default("read_leases", raw.read_leases, false);
     let auto_join = validator.or_default("auto_join", raw.auto_join, false);
@@ -461,6 +468,7 @@ fn validate(raw: RawNodeConfig, kinds: &dyn StoreKinds) -> Result<NodeConfig, Co
             require_s3_permissions,
             require_admin_nonces,
             require_named_keys,
+            upgrade_without_rollback,
             allow_faults,
             latency: Duration::from_millis(latency_ms),
             disk_free_bytes_min,

@@ -61,7 +61,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "read_leases",
         "`true` or `false`",
         "`false`",
-        "Whether this node serves strong reads under a [leader lease](../internals/requests.md#read-leases), which saves a round of messages. It takes effect at feature level 3, and assumes that no node's clock runs 25 % faster than another's. Leave it off if a hypervisor can pause a machine without advancing its clock.",
+        "Whether this node serves strong reads under a [leader lease](../internals/requests.md#read-leases), which saves a round of messages. It assumes that no node's clock runs 25 % faster than another's. Leave it off if a hypervisor can pause a machine without advancing its clock.",
     ),
     doc("data_dir", "a path", "", "Data directory. It cannot be reused by another node."),
     doc(
@@ -135,16 +135,24 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
     doc(
         "require_named_keys",
         "`true` or `false`",
-        "`true` in a cluster created by 0.5.0 or later, else `false`",
+        "`true`",
         "Whether a `KMSMasterKeyId` is refused unless the region's nodes have that \
          [named key](../operations/encryption.md#a-key-for-a-table).",
     ),
     doc(
         "require_admin_nonces",
         "`true` or `false`",
-        "`true` in a cluster created by 0.5.0 or later, else `false`",
+        "`true`",
         "Whether a signed admin call without TLS needs a [nonce](admin-api.md#authentication), which prevents its \
-         replay. Commands before 0.5.0 send none.",
+         replay.",
+    ),
+    doc(
+        "upgrade_without_rollback",
+        "`true` or `false`",
+        "`false`",
+        "Whether the node may open a data directory whose cluster was not finalized with 0.6.0 or later. Stop every \
+         node, and set it on all of them. This [upgrade](../operations/upgrade.md) cannot be undone. The setting has \
+         no effect on any other directory.",
     ),
     doc(
         "allow_faults",
@@ -247,7 +255,7 @@ pub const NODE_FIELDS: &[FieldDoc] = &[
         "archive_interval_s",
         "an integer from 1 to 60",
         "`1`",
-        "The interval between this node's uploads to the archive, from feature level 3. A longer one [costs fewer requests](../operations/backups.md#cost), and loses more writes with the cluster.",
+        "The interval between this node's uploads to the archive. A longer one [costs fewer requests](../operations/backups.md#cost), and loses more writes with the cluster.",
     ),
     doc(
         "archive_key_file",

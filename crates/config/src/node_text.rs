@@ -54,7 +54,7 @@ impl NodeConfig {
             format!("log_format = \"{format}\""),
             format!("log_level = {}", quoted(&self.log_level)),
         ];
-        // Earlier releases refuse these settings, so their defaults are not written.
+        // The remaining settings are written only if they differ from their defaults.
         if self.stale_region_policy == StaleRegionPolicy::Wait {
             lines.push("stale_region_policy = \"wait\"".to_owned());
         }
@@ -68,7 +68,6 @@ impl NodeConfig {
             ("request_memory_bytes", self.request_memory_bytes),
             ("backup_memory_bytes", self.backup_memory_bytes),
             ("archive_interval_s", self.archive_interval_s),
-            // Omitted by default, so that older releases can read the file.
             (
                 "slow_request_ms",
                 Some(self.slow_request_ms).filter(|set| *set != SLOW_REQUEST_MS_DEFAULT),
@@ -106,10 +105,15 @@ impl NodeConfig {
         if self.require_s3_permissions {
             lines.push("require_s3_permissions = true".to_owned());
         }
-        lines.extend(self.require_named_keys.map(|is_on| format!("require_named_keys = {is_on}")));
-        lines.extend(
-            self.require_admin_nonces.map(|is_on| format!("require_admin_nonces = {is_on}")),
-        );
+        if !self.require_named_keys {
+            lines.push("require_named_keys = false".to_owned());
+        }
+        if !self.require_admin_nonces {
+            lines.push("require_admin_nonces = false".to_owned());
+        }
+        if self.upgrade_without_rollback {
+            lines.push("upgrade_without_rollback = true".to_owned());
+        }
         if self.auto_join {
             lines.push("auto_join = true".to_owned());
         }

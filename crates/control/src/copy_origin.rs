@@ -4,7 +4,6 @@
 //!
 //! Tested by `tests/vault_recovery.rs`.
 
-use crate::feature_level::{Feature, FeatureLevel};
 use crate::region::{BackupRecord, ScheduledRun};
 use crate::stored;
 use meridian_base::TableId;
@@ -29,15 +28,12 @@ impl CopyOrigin {
         CopyOrigin { table: backup.table, complete_ms: backup.complete_ms() }
     }
 
-    /// Adds the origin to encoded regional settings, if the feature level allows it.
-    pub fn add_to_settings(self, settings: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
-        if !level.allows(Feature::VaultRecovery) {
-            return settings;
-        }
+    /// Adds the origin to encoded regional settings.
+    pub fn add_to_settings(self, settings: Vec<u8>) -> Vec<u8> {
         with_member(settings, ORIGIN_MEMBER, json!(self))
     }
 
-    /// `None` for a copy that was created below feature level 4.
+    /// `None` for a copy that does not record its origin.
     pub fn in_settings(settings: &[u8]) -> Option<Self> {
         member(settings, ORIGIN_MEMBER)
     }
@@ -74,15 +70,12 @@ impl BackupFacts {
         }
     }
 
-    /// Adds the facts to encoded regional settings, if the feature level allows it.
-    pub fn add_to_settings(&self, settings: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
-        if !level.allows(Feature::EarlierIncarnations) {
-            return settings;
-        }
+    /// Adds the facts to encoded regional settings.
+    pub fn add_to_settings(&self, settings: Vec<u8>) -> Vec<u8> {
         with_member(settings, FACTS_MEMBER, json!(self))
     }
 
-    /// `None` for a backup that was created below feature level 5.
+    /// `None` for a backup that does not record its facts.
     pub fn in_settings(settings: &[u8]) -> Option<Self> {
         member(settings, FACTS_MEMBER)
     }

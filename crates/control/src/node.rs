@@ -96,7 +96,7 @@ impl Intent {
     }
 }
 
-/// A node's versioned [`Intent`]. The region group owns it, and the global group has a copy. Requires `Feature::Fencing`.
+/// A node's versioned [`Intent`]. The region group owns it, and the global group has a copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lifecycle {
     pub intent: Intent,
@@ -106,7 +106,7 @@ pub struct Lifecycle {
 }
 
 impl Lifecycle {
-    /// The lifecycle of a node that has not changed since the upgrade was finalized.
+    /// The lifecycle of a node that has no recorded one.
     pub(crate) fn implied_by(state: NodeState) -> Lifecycle {
         let intent = match state {
             NodeState::Joining => Intent::Joining,
@@ -124,7 +124,7 @@ impl Lifecycle {
     }
 }
 
-/// Whether a node is drained without being removed. Below `Feature::Fencing` the two cannot be distinguished.
+/// Whether a node is drained without being removed. Without a lifecycle, the two cannot be distinguished.
 pub(crate) fn is_only_draining(state: NodeState, lifecycle: Option<Lifecycle>) -> bool {
     state == NodeState::Draining && lifecycle.is_some_and(|it| it.intent == Intent::Draining)
 }

@@ -8,8 +8,7 @@ use std::ops::RangeInclusive;
 
 /// The most partitions that a table or index is created with for its throughput.
 pub const INITIAL_PARTITIONS_MAX: u32 = 1024;
-/// The most partitions that a table is created with for its data, so that the command fits into one log entry. Requires
-/// `Feature::BulkLoads`.
+/// The most partitions that a table is created with for its data, so that the command fits into one log entry.
 pub const FILLED_PARTITIONS_MAX: u32 = 65_536;
 /// The capacity of one partition in DynamoDB, in units per second.
 const PARTITION_CAPACITY: Throughput = Throughput { read_units: 3_000, write_units: 1_000 };

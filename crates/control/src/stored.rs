@@ -24,9 +24,9 @@ use std::collections::BTreeMap;
 
 /// The format that this release writes.
 pub const FORMAT_VERSION: u8 = 1;
-/// The format of a global state with identities, which releases without identities must not read.
+/// The format of a global state with identities.
 pub(crate) const WITH_IDENTITIES: u8 = 2;
-/// The format of a global state above the baseline feature level.
+/// The format of a global state that has a feature level.
 pub(crate) const WITH_FEATURE_LEVEL: u8 = 3;
 
 /// Values with a versioned byte form; [`stored!`] implements it.
@@ -80,7 +80,7 @@ pub(crate) fn decode_upto<T: DeserializeOwned>(newest: u8, bytes: &[u8]) -> Resu
     }
 }
 
-/// For fields that are omitted until they are used, so that the bytes of earlier releases do not change.
+/// For fields that are omitted until they are used, so that the bytes of other values do not change.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
@@ -321,7 +321,6 @@ pub(crate) mod global_index {
         partition: Vec<StoredAttribute>,
         sort: Vec<StoredAttribute>,
         projection: StoredProjection,
-        /// Requires `Feature::VectorIndexes`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         vector: Option<StoredVector>,
     }

@@ -45,11 +45,10 @@ pub struct Strong {
     /// How often the phase has returned to `Shared`, because a reversal was cancelled or its keeper was removed.
     pub round: u32,
     /// True while the conversion can be cancelled: until all regions have joined for the first time, or the home region
-    /// is removed. Requires `Feature::ConversionChanges`.
+    /// is removed.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub is_converting: bool,
-    /// While several tables are converted or reverted together: all of them, including this one. Requires
-    /// `Feature::OrdinaryStrongTables`.
+    /// While several tables are converted or reverted together: all of them, including this one.
     #[serde(default, with = "stored::id_list", skip_serializing_if = "Vec::is_empty")]
     pub together: Vec<TableId>,
 }

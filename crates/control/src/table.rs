@@ -10,7 +10,6 @@
 //!
 //! Tested beside the code and by `region/tests.rs`.
 
-use crate::feature_level::{Feature, FeatureLevel, NotFinalized};
 use crate::stored;
 use crate::strong::{Phase, Strong};
 use crate::table_settings::replica_settings::{Dimension, ReplicaOverrides, Scaling};
@@ -183,11 +182,6 @@ impl TableDefinition {
         self.global_indexes
             .iter()
             .filter_map(|one| Some((&one.index, one.index.vector.as_deref()?)))
-    }
-
-    /// Refuses a definition that some nodes might misread.
-    pub fn check_level(&self, level: FeatureLevel) -> Result<(), NotFinalized> {
-        self.vector_indexes().try_for_each(|_| level.require(Feature::VectorIndexes))
     }
 
     /// The names of all indexes.

@@ -46,6 +46,11 @@ pub(crate) fn check<T: Stored + PartialEq + Debug>(file: &str, sample: &[u8], va
     }
 }
 
+/// The level at which a sample of a global state was written. A test replays the sample's commands at that level.
+pub(crate) fn level_of(sample: &[u8]) -> FeatureLevel {
+    GlobalState::decode(sample.trim_ascii_end()).unwrap().feature_level()
+}
+
 fn snapshot() -> GlobalSnapshot {
     use ReplicaStatus::{Active, Creating, CreationFailed, Deleting};
     let replicas = [("a", Active), ("b", Creating), ("c", CreationFailed), ("d", Deleting)];
@@ -423,7 +428,7 @@ fn identities_are_stored_in_version_2() {
 #[test]
 fn a_raised_feature_level_is_stored_in_version_3() {
     let mut state = global_state();
-    let level = FeatureLevel(2);
+    let level = level_of(include_bytes!("../samples/global-state-3.bin"));
     let confirmed = state.members().collect();
     let command = global::Command::RaiseFeatureLevel { level, confirmed };
     assert_eq!(global::Command::decode(&command.encode()), Ok(command.clone()));
@@ -440,7 +445,7 @@ fn claims_to_node_ids_match_their_samples() {
     let addresses = NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() };
     let command = global::Command::ClaimNode { node, claim, region, zone, addresses };
     let mut cluster = global::tests::Cluster::of(&["a"], 1);
-    let level = FeatureLevel(2);
+    let level = level_of(include_bytes!("../samples/claim-state-3.bin"));
     let confirmed = vec![node];
     cluster.done(global::Command::RaiseFeatureLevel { level, confirmed });
     cluster.done(command.clone());

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - As in EventBridge, `{"a.b": …}` is the same as `{"a": {"b": …}}`, in a pattern and in an event.
-//! - Whatever an earlier release has stored can be parsed. [`feasibility`] decides whether it can match.
+//! - Every pattern that was ever stored can be parsed. [`feasibility`] decides whether it can match.
 //!
 //! Tested below.
 
@@ -117,23 +117,6 @@ fn fields_of(value: &Value) -> impl Iterator<Item = Field<'_>> {
     value.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value))
 }
 
-/// Whether a pattern has a dot outside the name of an attribute. Before `Feature::FilterPaths`, a node reads every dot as
-/// part of a name.
-pub(super) fn has_dotted_path(text: &str) -> bool {
-    fn has_dotted_path_at(pattern: &Value, depth: usize) -> bool {
-        fields_of(pattern).any(|(name, value)| {
-            if name == OR {
-                return elements(value).iter().any(|it| has_dotted_path_at(it, depth));
-            }
-            let can_be_attribute = depth >= 2
-                && value.is_object()
-                && !name.split('.').any(|it| matches!(it, "M" | "L"));
-            name.contains('.') && !can_be_attribute || has_dotted_path_at(value, depth + 1)
-        })
-    }
-    serde_json::from_str(text).is_ok_and(|pattern| has_dotted_path_at(&pattern, 0))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -190,15 +173,6 @@ mod tests {
         let name = ".".repeat(4000);
         let pattern = Pattern::parse(&json!({&name: [1]}).to_string()).unwrap();
         assert!(pattern.matches(&json!({&name: 1})));
-    }
-
-    #[test]
-    fn a_dot_in_the_name_of_an_attribute_is_not_a_path() {
-        let image = |it| format!(r#"{{"$or":[{{"dynamodb":{{"NewImage":{it}}}}}]}}"#);
-        assert!(!has_dotted_path(&image(r#"{"a.b":{"S":["x.y"]}}"#)));
-        assert!(has_dotted_path(&image(r#"{"a.S":["x"]}"#)));
-        assert!(has_dotted_path(&image(r#"{"a.M.b":{"S":["x"]}}"#)));
-        assert!(has_dotted_path(r#"{"dynamodb.NewImage":{"a":{"S":["x"]}}}"#));
     }
 
     #[test]

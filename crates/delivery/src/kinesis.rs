@@ -14,7 +14,6 @@ use super::subscription::KINESIS;
 use super::{kinesis_drain, progress};
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, TableRecord,
 };
@@ -99,7 +98,7 @@ async fn next_status(
         let row = rows.iter().find(|it| it.table == table.name && it.trigger == KINESIS)?;
         // The proof wakes the table, so it is requested only once the status shows no earlier change.
         let mut is_drained = Duration::from_millis(row.lag_ms) < age_max;
-        if is_drained && node.feature_level().allows(Feature::KinesisDrains) {
+        if is_drained {
             is_drained = kinesis_drain::is_drained(node, table.id, kinesis.id, age_max).await;
         }
         if !is_drained {

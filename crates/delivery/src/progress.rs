@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::types::{TriggerProgress, TriggerState};
 use meridian_base::{NodeId, PartitionId, Position, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{Discards, RegionState, SplitCommand};
 use meridian_partition::{Marks, PartitionSpec, Subscriber};
@@ -190,7 +189,7 @@ pub fn removal_command(node: &NodeContext, hosted: &HostedPartition) -> SplitCom
     if node.control.region_state().is_strong(parent) {
         return SplitCommand::MarkDrained { parent, discards };
     }
-    if discards == Discards::default() || !node.feature_level().allows(Feature::DiscardTotals) {
+    if discards == Discards::default() {
         return SplitCommand::Remove { parent };
     }
     SplitCommand::RemoveWithDiscards { parent, discards }

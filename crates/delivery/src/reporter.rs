@@ -232,7 +232,7 @@ async fn report_progress(replication: &Replication, trackers: &mut BTreeMap<Deli
     let has_work = !state.backlogs().is_empty()
         || global.deliveries().any(|(_, it)| it.region == state.name())
         || !Subscription::of_region(&global, &state).is_empty();
-    if !has_work || !global.supports_succession() {
+    if !has_work || !global.is_supported() {
         trackers.clear();
         return;
     }

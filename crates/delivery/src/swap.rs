@@ -6,7 +6,6 @@ use super::subscription::Subscription;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_admin::backend::AdminError;
 use meridian_base::{TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, ProgressInheritance};
 use meridian_control::region::{
     Command, CommandResult, RegionState, Setting, Swap, TableRecord, TableSettings,
@@ -35,9 +34,11 @@ pub async fn swap(
     second: &str,
 ) -> Result<CommandResult, AdminError> {
     let state = node.await_region_quorum().await?;
-    if !node.control.global_state().supports_succession() {
-        let swap = Command::SwapTables { first: first.to_owned(), second: second.to_owned() };
-        return node.control.region(&swap).await.map_err(unavailable_error);
+    // A global state that is still being replayed lacks the triggers that the swap must carry over.
+    if !node.control.global_state().is_supported() {
+        return Err(unavailable_error(
+            "nothing was swapped, because this node is still starting; repeat the command",
+        ));
     }
     if let Err(refusal) = state.check_swap(first, second) {
         return Ok(Err(refusal));
@@ -49,11 +50,7 @@ pub async fn swap(
         [retain_changes(node, first, second).await?, retain_changes(node, second, first).await?];
     let state = node.control.region_state();
     let names = [first, second].map(|name| (name.to_owned(), triggers_of(node, &state, name)));
-    let swap = Swap {
-        names,
-        at_ms: node.options.clock.now_ms(),
-        records_predecessors: node.feature_level().allows(Feature::SwapPredecessors),
-    };
+    let swap = Swap { names, at_ms: node.options.clock.now_ms(), records_predecessors: true };
     let done = node.control.region(&Command::Swap(swap)).await.map_err(unavailable_error)?;
     close_backlogs(node).await;
     for name in [first, second] {
@@ -80,9 +77,7 @@ async fn keep_tombstones(
     let global = node.control.global_state();
     let Some(old) = state.tables().get(name) else { return Ok(()) };
     let Some(new) = state.tables().get(successor) else { return Ok(()) };
-    if !node.feature_level().allows(Feature::SwapPredecessors)
-        || global.undelivered_after_ms(old.id, state.name()).is_none()
-    {
+    if global.undelivered_after_ms(old.id, state.name()).is_none() {
         return Ok(());
     }
     let table = new.id;

@@ -9,13 +9,12 @@
 //! Tested by `cluster_tests/delivery/admin.rs` of `meridian-node`.
 
 use super::destination::Delivery;
+use super::filter::Pattern;
 use super::filter::feasibility::RecordShape;
-use super::filter::{Pattern, has_dotted_path};
 use super::subscription::KINESIS;
 use meridian_admin::backend::{AdminError, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerDescription, TriggerOptions, Triggers};
 use meridian_base::{CLOCK_SKEW_MS_MAX, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{
     Command, GlobalState, TRIGGERS_MAX, TriggerChange, TriggerSettings, TriggerSource,
 };
@@ -85,7 +84,7 @@ pub async fn execute_call(
             let settings = apply_options(delivery, old.settings.clone(), request.options)
                 .map_err(AdminError::Invalid)?;
             if settings.filters != old.settings.filters {
-                check_filters(delivery, global, &old.source, &settings.filters).await?;
+                check_filters(delivery, &old.source, &settings.filters).await?;
             }
             let described = describe(&request.name, &old.source, &settings);
             propose(
@@ -151,7 +150,7 @@ async fn create(
             )));
         }
         None => {
-            check_filters(delivery, global, &source, &settings.filters).await?;
+            check_filters(delivery, &source, &settings.filters).await?;
             propose(delivery, name, TriggerChange::Create(source, settings)).await?;
         }
     }
@@ -196,16 +195,11 @@ async fn check_source(
 
 async fn check_filters(
     delivery: &Delivery,
-    global: &GlobalState,
     source: &TriggerSource,
     filters: &[String],
 ) -> Result<(), AdminError> {
     if filters.is_empty() {
         return Ok(());
-    }
-    if filters.iter().any(|it| has_dotted_path(it)) {
-        let allowed = global.feature_level().require(Feature::FilterPaths);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     }
     // This node cannot check another region's table. That region reports a filter that cannot match in its status.
     let region = source.region.as_deref();

@@ -18,7 +18,6 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 pub const HOSTS: &str = "hosts";
-pub const HOSTS_0_2_0: &str = "hosts-0.2.0";
 const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 

@@ -8,7 +8,7 @@
 //! Tested by `tests.rs`.
 
 use crate::certificates::{self, Issuer};
-use crate::directory::{Directory, Files, HOSTS, HOSTS_0_2_0, host_file};
+use crate::directory::{Directory, Files, HOSTS, host_file};
 use crate::report::Report;
 use crate::secrets::{CA_KEY, Secrets};
 use crate::settings::{self, CA_CERTIFICATE, CLUSTER_SECRET, DATA_KEY, Kind, Process};
@@ -85,17 +85,9 @@ pub fn render(
     report.check(file.display())?;
 
     let Secrets { used: secrets, created, .. } = secrets;
-    state.is_newer_than_0_2_0 |=
-        previous.nodes.is_empty() && created.iter().any(|name| name == CLUSTER_SECRET);
-    let may_run_0_2_0 = !state.is_newer_than_0_2_0 || directory.path(HOSTS_0_2_0).exists();
     let mut files = Files::new();
     for (process, needed) in processes.iter().zip(needed) {
         add_host_files(process, needed, &secrets, &mut files)?;
-        if may_run_0_2_0 {
-            let host = process.host.address.host_name();
-            let name = format!("{HOSTS_0_2_0}/{host}/{}.toml", process.role());
-            files.insert(name, process.config_file_for_0_2_0()?.into_bytes());
-        }
     }
     if let Some(authority) = authority {
         let issuer = Issuer { authority, topology: &topology, directory: &directory, renews_all };
@@ -242,7 +234,8 @@ fn write(
         }
         Ok(())
     };
-    write(".gitignore", format!("/secrets/\n/{HOSTS}/\n/{HOSTS_0_2_0}/\n").as_bytes())?;
+    // The pattern also covers copies of the directory, whose settings may contain credentials.
+    write(".gitignore", format!("/secrets/\n/{HOSTS}*/\n").as_bytes())?;
     for (name, contents) in secrets {
         write(&format!("secrets/{name}"), contents)?;
     }
@@ -251,9 +244,9 @@ fn write(
     for (name, contents) in files {
         write(name, contents)?;
     }
-    for name in [HOSTS, HOSTS_0_2_0].into_iter().filter(|name| directory.path(name).exists()) {
-        let pruned = directory.prune(name, files, &mut summary.deleted);
-        pruned.with_context(|| format!("cannot clean up {}", directory.path(name).display()))?;
+    if directory.path(HOSTS).exists() {
+        let pruned = directory.prune(HOSTS, files, &mut summary.deleted);
+        pruned.with_context(|| format!("cannot clean up {}", directory.path(HOSTS).display()))?;
     }
     Ok(())
 }

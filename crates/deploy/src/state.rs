@@ -36,13 +36,10 @@ pub struct State {
     pub removed_nodes: Vec<NodeRecord>,
     routers: Vec<RouterRecord>,
     pub removed_routers: Vec<RouterRecord>,
-    /// Whether routers get `follow_routers` and `leave_degraded`, and nodes `read_leases`. False in a directory that a
-    /// release before 0.4.0 created, so that an upgrade changes neither when traffic moves nor what reads rely on.
-    #[serde(default, rename = "routers_follow")]
-    pub has_defaults_of_0_4_0: bool,
-    /// True if the first run generated the cluster secret. Such a cluster is new, and has never run release 0.2.0.
+    /// Always written as true, and never consulted. Without it, release 0.6.0 would render the directory without
+    /// `follow_routers`, `leave_degraded` and `read_leases` after a rollback.
     #[serde(default)]
-    pub is_newer_than_0_2_0: bool,
+    routers_follow: bool,
     pub seeds: Vec<String>,
     /// The files in `secrets/` that hosts may have received.
     pub secrets: BTreeSet<String>,
@@ -98,8 +95,7 @@ impl State {
                 TlsMode::Off => false,
             },
             nodes: self.assign_ids(topology, report),
-            has_defaults_of_0_4_0: self.has_defaults_of_0_4_0
-                || self.cluster.is_empty() && self.nodes.is_empty(),
+            routers_follow: true,
             seeds: self.choose_seeds(topology),
             is_creating_authority: false,
             ..self.clone()

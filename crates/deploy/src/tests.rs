@@ -451,7 +451,6 @@ fn a_running_cluster_is_adopted() {
     assert_eq!(site.node("10.1.0.11").node_id, 21);
     assert_eq!(site.read("hosts/10.1.0.11/data.key"), "ab".repeat(32));
     assert_eq!(site.read("hosts/10.1.0.11/ca.crt"), issued.certificate);
-    assert!(site.path("hosts-0.2.0/10.1.0.11/node.toml").exists());
 }
 
 #[test]
@@ -472,15 +471,6 @@ fn settings_name_further_files() {
     site.refuses(&rotated.replace("data-2", "ca"), &["must not be copied"]);
     fs::remove_file(site.path("secrets/data-2.key")).unwrap();
     site.refuses(&rotated, &["data-2.key: is missing"]);
-}
-
-#[test]
-fn a_directory_of_an_earlier_release_regains_its_variant_for_0_2_0() {
-    let site = Site::new();
-    site.render(SMALL);
-    site.put("state.json", &site.read("state.json").replace("is_newer_than_0_2_0", "unknown"));
-    site.render(SMALL);
-    assert_eq!(names(&site.path("hosts-0.2.0")), "10.1.0.11");
 }
 
 #[test]
@@ -506,25 +496,6 @@ fn the_next_step_is_the_playbook_for_the_change() {
 }
 
 #[test]
-fn the_variant_for_0_2_0_omits_newer_settings() {
-    let site = Site::new();
-    site.render(SMALL);
-    site.render(SMALL);
-    assert!(!site.path("hosts-0.2.0").exists());
-    site.put("hosts-0.2.0/10.1.0.12/node.toml", "");
-    site.render(&format!("{SMALL}[node_settings]\nrepair_delay_ms = 9000\npartitions = 8"));
-    assert_eq!(names(&site.path("hosts-0.2.0")), "10.1.0.11");
-    let read = |tree: &str| -> toml::Table {
-        toml::from_str(&site.read(&format!("{tree}/10.1.0.11/node.toml"))).unwrap()
-    };
-    let mut expected = read("hosts");
-    for newer in ["auto_join", "read_leases", "repair_delay_ms", "require_s3_permissions"] {
-        expected.remove(newer).unwrap();
-    }
-    assert_eq!(read("hosts-0.2.0"), expected);
-}
-
-#[test]
 fn a_router_has_its_own_order_of_regions() {
     let with = |keys: &str| {
         SHIPPED.replace("\"10.0.0.11\"]", &format!("{{ address = '10.0.0.11', {keys} }}]"))
@@ -545,7 +516,7 @@ fn a_router_has_its_own_order_of_regions() {
 }
 
 #[test]
-fn only_a_new_topology_enables_following_routers_and_read_leases() {
+fn following_routers_and_read_leases_are_enabled_unless_the_topology_disables_them() {
     let site = Site::shipped();
     let enabled = || {
         let router = site.router("10.0.0.10");
@@ -561,7 +532,11 @@ fn only_a_new_topology_enables_following_routers_and_read_leases() {
     state.as_object_mut().unwrap().remove("routers_follow").unwrap();
     site.put("state.json", &state.to_string());
     site.render(SHIPPED);
-    assert!(!site.read("hosts/10.0.0.10/router.toml").contains("follow_routers"));
+    assert_eq!(enabled(), (true, true));
+    assert!(site.read("state.json").contains(r#""routers_follow": true"#));
+
+    let routers = "[router_settings]\nfollow_routers = false\nleave_degraded = false";
+    site.render(&format!("{SHIPPED}{routers}\n[node_settings]\nread_leases = false"));
     assert_eq!(enabled(), (false, false));
-    assert!(!site.read("hosts/10.1.0.11/node.toml").contains("read_leases"));
+    assert!(site.read("hosts/10.1.0.11/node.toml").contains("read_leases = false"));
 }

@@ -22,6 +22,7 @@ pub mod cluster;
 mod driver;
 mod faults;
 mod growth;
+mod legacy;
 pub mod measure;
 pub mod monitor;
 pub mod period_report;

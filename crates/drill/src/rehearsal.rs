@@ -221,28 +221,22 @@ async fn an_application_that_is_denied_fails_the_drill_although_probes_succeed()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_presets_fall_back_to_faults_without_a_deadline() {
-    let (report, page, passed) = run_drill(Plant::OldVersion, BLACK_HOLE).await;
-    assert!(passed && number(&report["trials"][0], "rpo_writes") >= 3.0, "{report}");
-    assert!(page.contains("the blackhole fault has no deadline"), "{page}");
-    assert!(page.contains("unavailable while home is down: orders"), "{page}");
-    assert_eq!(report["tables"][0]["outcome"], "not_measured", "{report}");
-    assert!(report["unmeasured"].to_string().contains("a release before 0.6.0"), "{report}");
+async fn a_drill_names_what_an_unprepared_cluster_lacks() {
     for (line, refusal) in [
-        ("run @/hole.toml --unattended", "--unattended needs feature level 4"),
-        ("run @/hole.toml", "set allow_faults = true"),
         ("region-loss --start-node true", "process on this host"),
         ("region-loss --fault blackhole --lose away", "which no step disrupts"),
         ("evacuate", "until these tables have a replica in another region: orders"),
     ] {
-        let (_, page, passed) = run_drill(Plant::OldVersion, line).await;
+        let (_, page, passed) = run_drill(Plant::Unprepared, line).await;
         assert!(!passed && page.contains(refusal), "{page}");
     }
+    let (_, page, _) = run_drill(Plant::Unprepared, BLACK_HOLE).await;
+    assert!(page.contains("unavailable while home is down: orders"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dry_run_checks_the_plan_and_leaves_no_trace() {
-    let site = Site::new(Plant::OldVersion).await;
+    let site = Site::new(Plant::Unprepared).await;
     for (line, refusal) in [
         (BLACK_HOLE, None),
         ("restore", None),
@@ -301,9 +295,9 @@ async fn allow_faults_false_forbids_every_method() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_allow_faults_the_blackhole_of_a_preset_has_a_deadline() {
-    let (report, page, passed) = run_drill(Plant::NoFaultSetting, BLACK_HOLE).await;
-    assert!(passed && !page.contains("has no deadline"), "{report}");
+async fn without_allow_faults_only_a_preset_injects_a_blackhole() {
+    let (report, _, passed) = run_drill(Plant::NoFaultSetting, BLACK_HOLE).await;
+    assert!(passed, "{report}");
     let (_, page, passed) = run_drill(Plant::NoFaultSetting, "run @/hole.toml").await;
     assert!(!passed && page.contains("set allow_faults = true"), "{page}");
 }
@@ -479,12 +473,10 @@ async fn stale_reads_are_found() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_strong_table_gets_transactions_once_the_cluster_supports_them() {
-    for (plant, is_supported) in [(Plant::Nothing, true), (Plant::NotFinalized, false)] {
-        let site = Site::new(plant).await;
-        let (report, _) = site.drill("evacuate --consistency strong --witness third").await;
-        assert_eq!(site.world.lock().unwrap().transactions > 0, is_supported, "{report}");
-    }
+async fn a_strong_table_gets_transactions() {
+    let site = Site::new(Plant::Nothing).await;
+    let (report, _) = site.drill("evacuate --consistency strong --witness third").await;
+    assert!(site.world.lock().unwrap().transactions > 0, "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -157,21 +157,13 @@ pub async fn run(
     command.ended().await.map(drop)
 }
 
-/// The region that serves the drill's clients, unless an old router does not reveal it.
+/// The region that serves the drill's clients. It can be unknown if the cluster has only one region.
 async fn clients_region(context: &TrialContext) -> anyhow::Result<Option<String>> {
     let cluster = context.cluster()?;
     if cluster.regions.len() == 1 || context.asks_router(&cluster) {
         return Ok(context.survey.routed.clone());
     }
-    let region = ingress::await_serving_region(&cluster, &context.table).await?;
-    anyhow::ensure!(
-        region.is_some() || !context.ingress.is_balanced(),
-        "the responses of {} name no region, so the drill could not see its clients move; check that the URL is \
-         not an admin port, that the nodes are of release 0.6.0 or later, and that the load balancer passes the \
-         header x-meridian-region",
-        cluster.router
-    );
-    Ok(region)
+    ingress::await_serving_region(&cluster, &context.table).await.map(Some)
 }
 
 async fn ensure_shell_for_commands(args: &ScenarioArgs) -> anyhow::Result<()> {

@@ -8,6 +8,7 @@
 pub mod bootstrap;
 pub mod control_groups;
 pub mod discovery;
+pub mod legacy;
 pub mod nodes;
 pub mod protocols;
 pub mod recovery;

@@ -13,7 +13,8 @@
 //! `tests/operations/cluster/test_rolling_upgrade.py`.
 
 use crate::control_groups::open::ControlGroups;
-use crate::protocols::refuse_older_peers;
+use crate::legacy;
+use crate::protocols::{LEVEL_6, refuse_older_peers};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
@@ -30,7 +31,7 @@ use meridian_replica::messages::control::{
 };
 use meridian_replica::network::is_alive;
 use meridian_runtime as rt;
-use meridian_transport::{FEATURE_LEVELS, Kind, Peers};
+use meridian_transport::{Kind, Peers};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +41,6 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for a node to store a level.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 const RESUME_INTERVAL: Duration = Duration::from_secs(1);
-/// The version reported for every release without feature levels.
-const BASELINE_VERSION: &str = "0.2.0 or older";
 
 /// The version of this binary.
 pub fn own_version() -> NodeVersion {
@@ -100,21 +99,49 @@ impl Upgrade {
         self.finalize_at(FeatureLevel::LATEST).await
     }
 
-    /// Raises the cluster's level to the one that this node has stored. The cluster's level is lower after an
-    /// interrupted finalization, and in a global group that replaced a finalized one.
+    /// Releases the hold on old backups and histories, which then expire. Does nothing if there is no hold.
+    pub async fn release_old_backups(&self) -> Result<(), AdminError> {
+        let state = self.groups.replication.confirmed_state().await?;
+        if !state.keeps_old_backups() {
+            return Ok(());
+        }
+        // A node of 0.6.0 cannot decode the command.
+        if state.feature_level() < LEVEL_6 {
+            return Err(AdminError::Refused(
+                "nothing was released, because the upgrade is not finalized: run `meridian admin upgrade finalize`"
+                    .into(),
+            ));
+        }
+        admin_result(self.control.global(&Command::ReleaseOldBackups).await)?;
+        tracing::info!("the hold on old backups is released");
+        Ok(())
+    }
+
+    /// Raises the cluster's level to the one that this node has stored, and at least to the floor. The cluster's level
+    /// is lower after an interrupted finalization, and in a global group that replaced a finalized one.
     async fn resume_finalization(&self) {
         let stored = self.identity_file.feature_level();
         // An outdated list of members could omit a node that runs an older version.
-        if self.control.global_state().feature_level() >= stored
+        if self.control.global_state().feature_level() >= stored.max(FeatureLevel::FLOOR)
+            || self.identity_file.cluster().is_none()
             || !self.groups.replication.confirm_global().await
         {
             return;
         }
         let state = self.control.global_state();
-        if !state.is_predecessor()
-            && state.members().any(|member| member == self.id)
-            && let Err(error) = self.finalize_at(stored).await
-        {
+        // The registrar gives a new cluster its level, before it registers the first node.
+        if state.is_predecessor() || state.nodes().is_empty() {
+            return;
+        }
+        let raised = if !state.is_supported() {
+            // A removed node takes part, because it may still lead the global group.
+            legacy::raise(&self.groups.node).await
+        } else if state.members().any(|member| member == self.id) {
+            self.finalize_at(stored).await.map(drop)
+        } else {
+            return;
+        };
+        if let Err(error) = raised {
             tracing::debug!(%error, level = %stored, "the finalization will be retried");
         }
     }
@@ -168,9 +195,8 @@ impl Upgrade {
         if node == self.id {
             return Some(own_version());
         }
-        if self.peers.protocol(node).filter(|_| is_alive(&self.peers, node))? < FEATURE_LEVELS {
-            let version = BASELINE_VERSION.to_owned();
-            return Some(NodeVersion { version, feature_level_max: FeatureLevel::BASELINE });
+        if !is_alive(&self.peers, node) {
+            return None;
         }
         let request = Bytes::from(encode(&ControlRequest::Version));
         let response = self.peers.call(node, Kind::Control, request, VERSION_TIMEOUT).await.ok()?;
@@ -213,14 +239,11 @@ mod tests {
 
     #[test]
     fn old_and_unreachable_nodes_prevent_finalizing() {
-        let old = NodeVersion {
-            version: BASELINE_VERSION.into(),
-            feature_level_max: FeatureLevel::BASELINE,
-        };
+        let old = NodeVersion { version: "0.6.0".into(), feature_level_max: FeatureLevel::FLOOR };
         let versions = [(1, Some(own_version())), (2, Some(old)), (3, None)];
         let versions = versions.map(|(node, version)| (NodeId(node), version)).into();
         let [old, down] = &obstacles(&versions, FeatureLevel::LATEST)[..] else { panic!("two") };
-        assert_eq!(old, "node 2 runs version 0.2.0 or older: upgrade it");
+        assert_eq!(old, "node 2 runs version 0.6.0: upgrade it");
         assert!(down.contains("node remove 3"), "{down}");
     }
 }

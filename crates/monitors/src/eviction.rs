@@ -45,7 +45,7 @@ pub async fn watch(node: Arc<NodeContext>) {
 }
 
 async fn resign(node: &NodeContext, own_health: &NodeHealth, backoffs: &mut Backoffs) {
-    // A node of an earlier release sends no health report, and is assumed to be fast.
+    // A node that has sent no health report is assumed to be fast.
     let is_faster = |id: NodeId| {
         id != node.id()
             && node.is_alive(id)

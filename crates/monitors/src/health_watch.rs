@@ -142,7 +142,7 @@ async fn is_removal_reported_remotely(node: &NodeContext) -> bool {
             Some(RegionsResponse::RemovedAt { revision }) => {
                 removal = Some(revision).filter(is_current);
             }
-            // An older release does not tell how current its state is, so its report is not stored.
+            // This response does not tell how current its state is, so it is not stored.
             Some(RegionsResponse::Removed(true)) => return true,
             Some(_) | None => {}
         }

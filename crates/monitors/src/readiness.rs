@@ -36,7 +36,7 @@ pub fn node_evidence(node: &NodeContext) -> NodeEvidence {
         node: node.id().0,
         region: node.options.region.clone(),
         has_auto_policy: node.options.auto_fail_ms.is_some(),
-        reactivates_standbys: global.has_conditional_commands(),
+        reactivates_standbys: true,
         live_nodes: global.members().filter(|id| node.is_alive(*id)).map(|id| id.0).collect(),
         strong_voters: strong_voters(node),
         is_short_of_disk: node.disk_space.is_short(),
@@ -95,7 +95,7 @@ pub fn view(node: &NodeContext) -> RegionEvidence {
     let health = node.performance.own_region();
     RegionEvidence {
         revision: global.revision(),
-        has_takeovers: global.supports_takeovers(),
+        has_takeovers: true,
         global_voters: global_voters(node),
         regions: regions.filter(|region| !region.nodes.is_empty()).collect(),
         global_tables: global_tables

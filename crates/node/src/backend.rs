@@ -23,7 +23,6 @@ use meridian_backup::archive::unreadable_error;
 use meridian_base::NodeId;
 use meridian_base::{BackupId, PartitionId, Position, TableId};
 use meridian_control::backup_plan::{Planning, RequiredRecovery};
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global;
 use meridian_control::global::Command as GlobalCommand;
 use meridian_control::region::{
@@ -155,10 +154,6 @@ impl Backend for Node {
         self.readiness.unconfirmed_tables()
     }
 
-    fn feature_level(&self) -> FeatureLevel {
-        self.context.feature_level()
-    }
-
     fn has_region(&self, name: &str) -> bool {
         name == self.context.options.region
             || self.context.control.global_state().regions().contains_key(name)
@@ -243,9 +238,7 @@ impl Backend for Node {
         if !regional.is_empty() {
             let name = name.to_owned();
             let update = Command::UpdateTable { name, settings: Box::new(regional), at_ms };
-            self.context
-                .change_and_await_catalog(&self.context.restrict_to_table(&table, update))
-                .await?;
+            self.context.change_and_await_catalog(&update.only_for(&table)).await?;
         }
         if let Some(shared) = shared {
             self.change_definition_globally(name, &shared).await?;
@@ -314,7 +307,7 @@ impl Backend for Node {
     }
 
     fn requires_named_keys(&self) -> bool {
-        self.replicas.table_keys.are_required(&self.context)
+        self.replicas.table_keys.are_required()
     }
 
     fn node_without_key(&self, name: &str) -> Option<u64> {
@@ -402,8 +395,7 @@ impl Backend for Node {
         table: &TableRecord,
         name: &str,
     ) -> Result<BackupRecord, ChangeError> {
-        let may_wait = self.feature_level().allows(Feature::Completeness);
-        let awaited_region = self.replication.remote_write_region(table.id).filter(|_| may_wait);
+        let awaited_region = self.replication.remote_write_region(table.id);
         let received_ms = match awaited_region {
             Some(_) => None,
             None => self.replication.await_earlier_writes(table).await,
@@ -419,7 +411,7 @@ impl Backend for Node {
             bytes,
             at_ms,
             received_ms,
-            may_share: self.feature_level().allows(Feature::Manifests),
+            may_share: true,
             awaited_region,
         });
         let Done::Backup(id) = self.context.change_and_await_catalog(&command).await? else {

@@ -5,7 +5,6 @@ use meridian_admin::backend::AdminError;
 use meridian_archive::Receipt;
 use meridian_backup::plans::state::{ClientWrites, Regions};
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::TableRecord;
 use meridian_replication::context::Replication;
@@ -20,8 +19,8 @@ impl Regions for BackupRegions {
         self.0.confirm_global().await
     }
 
-    async fn confirmed_state_with(&self, feature: Feature) -> Result<Arc<GlobalState>, AdminError> {
-        self.0.confirmed_state_with(feature).await
+    async fn confirmed_state(&self) -> Result<Arc<GlobalState>, AdminError> {
+        self.0.confirmed_state().await
     }
 
     async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64> {

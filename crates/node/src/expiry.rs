@@ -13,7 +13,6 @@
 //! Tested by `cluster_tests/tables/expiry.rs` and `cluster_tests/strong/filled.rs`; the decisions by `meridian_partition`.
 
 use async_trait::async_trait;
-use meridian_control::feature_level::Feature;
 use meridian_partition::evaluator::{
     ExpiryEntry, due_items, find_unindexed_expiries, next_expiry_s,
 };
@@ -80,10 +79,9 @@ impl Expiry {
         if self.hosted.strong.is_some() {
             let global = self.replication.node.control.global_state();
             let is_newer = |version: u64| stored.as_ref().is_none_or(|it| it.version < version);
-            let record = global.strong_table(self.hosted.spec.table).filter(|record| {
-                global.feature_level().allows(Feature::OrdinaryStrongTables)
-                    && is_newer(record.version)
-            });
+            let record = global
+                .strong_table(self.hosted.spec.table)
+                .filter(|record| global.is_supported() && is_newer(record.version));
             let Some(record) = record else { return Ok(stored) };
             let attribute = record.definition.ttl.clone();
             next = Some(TimeToLive { version: record.version, attribute, is_swept: false });

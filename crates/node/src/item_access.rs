@@ -19,7 +19,6 @@ use meridian_api::transactions::transact::{
     CancelReason, TransactGetOutcome, TransactToken, TransactWrite, TransactWriteOutcome,
 };
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, IndexRecord, TableRecord};
 use meridian_model::{AttributeValue, Key};
 use meridian_monitors::diagnosis::hot_keys;
@@ -274,10 +273,6 @@ impl ItemAccess {
     ) -> Result<Page, BackendError> {
         if self.limits.is_limited(table, Access::Read) {
             request.vectors = table.indexed_vectors();
-        }
-        if !request.vectors.is_empty() && !self.node.feature_level().allows(Feature::VectorCapacity)
-        {
-            request.vectors.0.clear();
         }
         let key = hot_keys::Access::of_page(table, index, &request);
         let strong = consistency == Consistency::Strong;

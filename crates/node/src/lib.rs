@@ -29,5 +29,6 @@ pub use metric_subjects::has_metric_subject;
 pub use node::Node;
 pub use recovery::lost_peer::Takeover;
 pub use recovery::offline::StoppedNode;
+pub use startup::legacy::check_upgrade;
 pub use startup::options::{ClientService, NodeOptions};
 pub use startup::start_error::StartError;

@@ -20,7 +20,6 @@ use meridian_admin::types::{
 use meridian_backup::archive::Archive;
 use meridian_backup::plans::changes::plans_of;
 use meridian_backup::vaults::error::VaultError;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, GlobalTable};
 use meridian_control::region::{KinesisStatus, Precision, RegionState, TableRecord};
 use meridian_control::rpo_limit::RpoLimit;
@@ -58,12 +57,12 @@ impl Describer {
 #[async_trait]
 impl RegionTask for Describer {
     async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
-        let level = self.archive.node.feature_level();
-        let mut stores = Vec::new();
-        if level.allows(Feature::VaultRecovery) {
-            stores.extend(self.archive.vault_names().map(|name| Some(name.to_owned())));
+        if !self.archive.node.control.global_state().is_supported() {
+            return Ok(Some(POLL_INTERVAL));
         }
-        if level.allows(Feature::ArchiveDescriptions) && self.archive.is_configured() {
+        let mut stores =
+            Vec::from_iter(self.archive.vault_names().map(|name| Some(name.to_owned())));
+        if self.archive.is_configured() {
             stores.push(None);
         }
         self.stores.start_missing(stores, |vault| {

@@ -157,7 +157,7 @@ pub struct Marks {
     /// With an RPO limit: by region number, a closed timestamp of this partition that the region has acknowledged.
     pub acknowledged: BTreeMap<u16, Hlc>,
     /// In a partition of a global index: the highest source of each sequence of partition ids whose position
-    /// release 0.5.0 has dropped.
+    /// [`Note::RemoveSources`] has dropped.
     pub removed_sources: BTreeSet<PartitionId>,
     /// In a strong partition: the setting that overrides the one in its leader's catalog.
     pub time_to_live: Option<TimeToLive>,
@@ -362,29 +362,6 @@ impl Marks {
 
     pub fn admits_job(&self, token: JobToken) -> bool {
         self.job_fences.get(&token.region).is_none_or(|fence| token.number >= *fence)
-    }
-
-    /// Whether a source has no position in the marks, and is not above one whose position was dropped.
-    pub(crate) fn is_removed_source(&self, source: PartitionId) -> bool {
-        let covers =
-            |last: &PartitionId| last.assigned_by() == source.assigned_by() && source <= *last;
-        !self.source_positions.contains_key(&source) && self.removed_sources.iter().any(covers)
-    }
-
-    fn remove_sources(&mut self, removed: Vec<PartitionId>, remaining: Vec<PartitionId>) {
-        for source in remaining {
-            // `remaining` may come from a stale catalog, and so list a source that was already removed.
-            if !self.is_removed_source(source) {
-                self.source_positions.entry(source).or_default();
-            }
-        }
-        for source in removed {
-            self.source_positions.remove(&source);
-            if !self.is_removed_source(source) {
-                self.removed_sources.retain(|last| last.assigned_by() != source.assigned_by());
-                self.removed_sources.insert(source);
-            }
-        }
     }
 
     /// Stores an announcement, and drops those of its partition's ancestors.

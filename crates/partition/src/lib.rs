@@ -27,6 +27,7 @@ pub mod header;
 pub mod indexes;
 pub mod layout;
 pub mod leftovers;
+mod legacy;
 pub mod load_marker;
 pub mod logs;
 mod marks_codec;

@@ -290,7 +290,7 @@ impl Heartbeats {
 }
 
 /// Sends the own heartbeats of the groups whose declining members have waited longest. The region group comes first,
-/// because nodes of earlier releases always decline it.
+/// because the partitions depend on it.
 fn send_fallback_heartbeats(listed: &[BatchedGroup]) {
     let waiting = listed.iter().filter_map(|entry| Some((entry.listing.declined_since?, entry)));
     let mut waiting: Vec<(rt::Instant, &BatchedGroup)> = waiting.collect();

@@ -31,8 +31,7 @@ impl Timing {
         round_trip_ms: None,
     };
     /// For the global group, whose members have round trips of up to 600 ms, because openraft times
-    /// out a heartbeat after one interval. Nodes of release 0.1.0 wait 1,000 to 1,500 ms for a
-    /// heartbeat.
+    /// out a heartbeat after one interval.
     pub const GLOBAL: Timing = Timing {
         heartbeat_ms: 900,
         election_ms_min: 2500,

@@ -22,7 +22,6 @@ use crate::sleep::closed_replicas::LivenessRound;
 use crate::tasks::task_board::TaskBoard;
 use meridian_admin::backend::AdminError;
 use meridian_base::{GroupId, NodeId, PartitionId, RegionId, TableId, boxed};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::TableRecord;
 use meridian_control::region::{Catalog, Command, RegionState};
 use meridian_control::table::{ReplicaStatus, TableStatus};
@@ -105,11 +104,6 @@ impl NodeContext {
         self.control.region_state().region()
     }
 
-    /// The cluster's feature level as this node knows it. Cheap enough for every request.
-    pub fn feature_level(&self) -> FeatureLevel {
-        self.control.global_state().feature_level()
-    }
-
     /// How this node describes itself when a cluster is bootstrapped.
     pub fn bootstrap_node(&self) -> BootstrapNode {
         BootstrapNode::of(&self.options)
@@ -130,19 +124,7 @@ impl NodeContext {
     /// confirm it, or the local replica does not catch up in time.
     #[boxed]
     pub async fn confirmed_region_state(&self) -> Option<Arc<RegionState>> {
-        let leader = self.hosting.group(GroupId::Region)?.leader()?;
-        if leader == self.id() || self.peers.protocol(leader) != Some(1) {
-            return self.control.await_region_index(self.control.region_index().await?).await;
-        }
-        // A node of release 0.1.0 cannot report its index, so use that of a command that changes nothing.
-        let BootstrapNode { zone, addresses, .. } = self.bootstrap_node();
-        // Only the registrar may change the record.
-        let known = self.control.region_state().nodes().get(&self.id())?.clone();
-        if known.zone != zone || known.addresses != addresses {
-            return None;
-        }
-        let join = Command::JoinNode { node: self.id(), zone, addresses };
-        self.control.propose_and_read_region(&join).await
+        self.control.await_region_index(self.control.region_index().await?).await
     }
 
     /// As [`NodeContext::confirmed_region_state`], but waits for an election, because nothing retries an operator's command.

@@ -2,7 +2,7 @@
 //!
 //! The transaction protocol itself ensures that a token commits only once. This module only
 //! records, in memory, the parameters with which a token was used and whether a request with it is
-//! in progress. From feature level 4, the partition also stores the parameters as a claim.
+//! in progress. The partition also stores the parameters as a claim.
 //!
 //! # Invariants
 //!

@@ -13,7 +13,7 @@ use meridian_raft::heartbeats::HeartbeatNetwork;
 use meridian_raft::network::{Network, NetworkFuture, SendError};
 use meridian_raft::snapshot::Chunks;
 use meridian_runtime as rt;
-use meridian_transport::{CallError, Kind, NODE_BATCHES, Peers};
+use meridian_transport::{CallError, Kind, Peers};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -109,8 +109,9 @@ impl HeartbeatNetwork for PeerNetwork {
         timeout: Duration,
     ) -> NetworkFuture<'_, Option<Bytes>> {
         Box::pin(async move {
-            if self.peers.protocol(to).ok_or(send_error(CallError::NotSent))? < NODE_BATCHES {
-                return Ok(None);
+            // A batch does not wait for a connection.
+            if self.peers.protocol(to).is_none() {
+                return Err(send_error(CallError::NotSent));
             }
             match self.peers.call(to, Kind::Raft, envelope(HEARTBEATS, &batch), timeout).await {
                 Err(CallError::Refused(_)) => Ok(None),

@@ -93,7 +93,7 @@ pub struct Options {
     pub resolver: Resolver,
     /// Joins the cluster of its seeds without `node add`, and rejoins it with an empty data directory.
     pub auto_join: bool,
-    /// Whether leaders serve strong reads under a lease, once the feature level allows that.
+    /// Whether leaders serve strong reads under a lease.
     pub read_leases: bool,
     /// How long the previous process with this id must be silent before an empty data directory replaces it.
     pub predecessor_silence: Duration,

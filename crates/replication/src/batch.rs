@@ -8,13 +8,13 @@ use meridian_partition::Link;
 use meridian_partition::transact::TokenRecord;
 
 const FORMAT: u8 = 1;
-/// A batch with token records, which exist only in clusters whose feature level allows them.
+/// A batch with token records.
 const FORMAT_WITH_TOKENS: u8 = 2;
 /// Several batches, or their acknowledgements in the same order. An empty acknowledgement is a rejection.
 const FORMAT_BUNDLE: u8 = 3;
-/// A batch with its link and any number of token records. Requires `Feature::Fencing`.
+/// A batch with its link and any number of token records.
 const FORMAT_WITH_LINK: u8 = 4;
-/// An acknowledgement to a Lost region, at the feature level of RPO limits.
+/// An acknowledgement to a Lost region.
 const FORMAT_ACK_TO_LOST: u8 = 2;
 
 pub fn encode_bundle<'a>(parts: impl Iterator<Item = &'a [u8]>) -> Bytes {

@@ -12,7 +12,6 @@ use crate::context::Replication;
 use crate::progress::ALL_TABLES;
 use crate::replication_status::RegionReplicationStatus;
 use meridian_base::{CLOCK_SKEW_MS_MAX, TableId, boxed, is_ahead_of_clock};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::{BackupRecord, TableRecord};
 use meridian_control::table::TableStatus;
@@ -36,7 +35,7 @@ pub struct ReceivedWrites {
 
 impl Replication {
     /// Returns the time up to which this region has the other regions' writes to a table: at least that of the call, unless
-    /// the wait has timed out. Returns `None` if no other region writes to it, or the feature level cannot record that.
+    /// the wait has timed out. Returns `None` if no other region writes to it.
     #[boxed]
     pub async fn await_earlier_writes(&self, table: &TableRecord) -> Option<u64> {
         let now_ms = self.node.options.clock.now_ms();
@@ -52,8 +51,7 @@ impl Replication {
             let status = self.status_of_live_nodes(table.id..=table.id).await;
             let received_ms = self.received_from_all_ms(table, &status, now_ms)?;
             if received_ms > now_ms || rt::now() >= deadline {
-                let level = self.node.feature_level();
-                return level.allows(Feature::BackupCurrency).then_some(received_ms);
+                return Some(received_ms);
             }
             rt::sleep(POLL_INTERVAL).await;
         }

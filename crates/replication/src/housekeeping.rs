@@ -9,7 +9,6 @@
 use crate::context::Replication;
 use crate::regions::has_generations;
 use meridian_base::{Announcement, Hlc, JobToken, Position, TableId, Version, is_ahead_of_clock};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::STREAM_KEPT_MS;
 use meridian_geo::{ReceivedTimestamps, TombstoneRule};
 use meridian_model::KeyRange;
@@ -269,8 +268,7 @@ impl Cleaner {
             }
         }
         *confirmed = Some(rule);
-        let stores_limits = self.replication.node.feature_level().allows(Feature::ResendLimits);
-        let order = InternalRequest::DropTombstones { stones: droppable, stores_limits };
+        let order = InternalRequest::DropTombstones { stones: droppable };
         let dropped = self.hosted.execute_internal(order).await.is_ok();
         Ok(dropped && self.after.is_some())
     }

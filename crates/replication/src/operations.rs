@@ -1,5 +1,4 @@
-//! Begins, ends and awaits the recorded operations on regions. Below `Feature::Fencing` nothing is recorded, and an
-//! operation depends on the node that received the command.
+//! Begins, ends and awaits the recorded operations on regions.
 
 use crate::context::Replication;
 use crate::executions::Execution;

@@ -15,7 +15,6 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Dropped, TableState};
 use meridian_base::limits::CLOCK_AHEAD_MS_MAX;
 use meridian_base::{TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_control::time::iso_label;
@@ -97,8 +96,8 @@ impl Replication {
         Err(ReceiveError::AheadOfReceiver { ahead_ms: due_ms - now_ms })
     }
 
-    /// The batches that this node has rejected, and the changes that its leaders have stored as parked. Earlier
-    /// releases acknowledged such stored changes.
+    /// The batches that this node has rejected, and the changes that its leaders have stored as parked. The sender
+    /// may have an acknowledgement of such stored changes.
     pub(crate) fn parked_here(&self) -> Vec<ParkedStatus> {
         let now_ms = self.node.options.clock.now_ms();
         let mut parked = self.regions.rejected_batches.list(now_ms);
@@ -193,8 +192,6 @@ impl Replication {
         {
             return Ok(None);
         }
-        let allowed = global.feature_level().require(Feature::Fencing);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         let drained = Command::ReplicaDrained { name: name.to_owned(), region: own.to_owned() };
         admin_result(self.node.control.global(&global.if_table_unchanged(name, drained)).await)?;
         tracing::warn!(

@@ -111,7 +111,7 @@ fn check_sender(replication: &Replication, batch: &ReplicationBatch) -> Result<(
 }
 
 /// Rejects a batch between replicas of other generations than the catalog's, so that its announcement does not count.
-/// Returns the link that the evaluator checks again. A sender without one has not seen the finalization yet.
+/// Returns the link that the evaluator checks again. A sender without one knows no generations yet.
 fn check_link(
     node: &NodeContext,
     sequenced: &SequencedBatch,

@@ -113,7 +113,7 @@ pub struct Target {
     /// True unless this region's replica is Active. Such a replica sends only its own writes, because the other regions
     /// already have the rest.
     pub own_writes_only: bool,
-    /// `None` below `Feature::Fencing`.
+    /// `None` if the table's record has no generations.
     pub link: Option<Link>,
 }
 

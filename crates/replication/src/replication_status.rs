@@ -30,7 +30,6 @@ use meridian_replica::refused::Refused;
 use meridian_replica::sleep::closed_replicas::SleepingPartition;
 use meridian_replica::sleep::liveness_round;
 use meridian_storage::Engine;
-use meridian_transport::{HANDOVERS, LIVENESS_ROUNDS};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -132,8 +131,7 @@ impl Replication {
                 let paused = self.regions.pauses.paused_tables(region.number);
                 let left = self.regions.rosters.update(NodeId(node), region, update, &paused);
                 self.keep_announcements(left.ok_or(RegionsError::MissingRosterUpdate)?);
-                let renews = self.node.peers.protocol(NodeId(node)) >= Some(HANDOVERS)
-                    && !self.regions.withholds_renewal(region.number);
+                let renews = !self.regions.withholds_renewal(region.number);
                 let paused = paused.iter().map(|table| table.0).collect();
                 Ok(if renews {
                     RegionsResponse::RosterAcknowledged { paused }
@@ -310,11 +308,9 @@ impl Replication {
             *known = (*known).max(progress.acked.0);
         }
         // A region has acknowledged no position until its backfill is complete.
-        let mut backfilling = Vec::new();
         for consumer in marks.cursors.keys() {
             if let Consumer::Copy(number) = consumer {
                 acked.remove(number);
-                backfilling.push(*number);
             }
         }
         Some(LeaderStatus {
@@ -327,7 +323,6 @@ impl Replication {
             position: header.position.0,
             frozen_at: marks.freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
-            backfilling,
             client_writes: Some(hosted.load.client_writes()),
             relayed: self
                 .regions
@@ -371,7 +366,6 @@ impl Replication {
             position: sleeping.position.0,
             frozen_at: freeze.map(|freeze| (freeze.position.0, freeze.epoch)),
             acked,
-            backfilling: Vec::new(),
             client_writes: None,
             relayed,
             is_sealed: marks.seal.is_some(),
@@ -400,8 +394,6 @@ impl Replication {
         let asked = nodes.into_iter().map(|id| async move {
             match self.ask_regions(id, &RegionsRequest::RegionIndex).await {
                 Ok(RegionsResponse::Index(index)) => Some(index),
-                // A node of release 0.1.0 does not support the request.
-                Err(_) if self.node.peers.protocol(id) == Some(1) => Some(0),
                 Ok(_) | Err(_) => None,
             }
         });
@@ -431,12 +423,7 @@ impl Replication {
         let first = tables.start().0;
         let last = tables.end().0;
         let asked = nodes.into_iter().map(|id| async move {
-            let request = match id == self.node.id()
-                || self.node.peers.protocol(id) >= Some(LIVENESS_ROUNDS)
-            {
-                true => RegionsRequest::ReplicationStatusOf { first, last },
-                false => RegionsRequest::ReplicationStatus,
-            };
+            let request = RegionsRequest::ReplicationStatusOf { first, last };
             match self.ask_regions(id, &request).await {
                 Ok(RegionsResponse::ReplicationStatus(replication_status)) => {
                     Some(*replication_status)

@@ -9,7 +9,6 @@
 
 use crate::regions::Regions;
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, RegionStatus, RpoRole};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_replica::partitions::rpo_gate::RpoPeers;
@@ -36,7 +35,6 @@ impl Regions {
         let global = self.global.borrow();
         let record = global.region_numbered(origin);
         record.is_some_and(|(_, record)| record.status == RegionStatus::Lost)
-            && global.feature_level().allows(Feature::RpoLimit)
     }
 }
 

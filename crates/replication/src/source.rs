@@ -15,7 +15,6 @@ use crate::replicator::Replicator;
 use crate::replicator::closing::ClosedTimestamps;
 use async_trait::async_trait;
 use meridian_base::Hlc;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_control::table::ReplicaStatus;
 use meridian_partition::{Consumer, Generations};
@@ -89,9 +88,7 @@ impl Source {
     async fn store_acknowledgements(&mut self) -> Option<Duration> {
         let interval = rpo_gate::store_interval(self.hosted.settings.borrow().rpo_limit?);
         let marks = self.hosted.replica.marks();
-        if marks.seal.is_some()
-            || !self.replication.node.feature_level().allows(Feature::StoredAcknowledgements)
-        {
+        if marks.seal.is_some() {
             return None;
         }
         if rt::now() >= self.store_at && !self.hosted.sleep_state.is_falling_asleep() {

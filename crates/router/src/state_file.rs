@@ -1,7 +1,7 @@
 //! The state that a router persists across restarts: the regions that it has abandoned, the notices of its group, the
 //! tables of each region, and the region in which it waits for a handover.
 //!
-//! All members except `abandoned` are optional, and releases that do not know them ignore them.
+//! All members except `abandoned` are optional, and unknown members are ignored.
 
 use meridian_admin::notice::Notice;
 use meridian_client::operator_file::{self, GENERATED_BYTES_MAX};
@@ -99,7 +99,11 @@ mod tests {
         write(&file, &state).unwrap();
         assert_eq!(read(&file), state);
         std::fs::write(&file, r#"{"abandoned":[{"region":"a","restored_ms":4}]}"#).unwrap();
-        assert_eq!(read(&file).abandoned, state.abandoned[..1], "a file of release 0.2.0");
+        assert_eq!(
+            read(&file).abandoned,
+            state.abandoned[..1],
+            "a file with only the required members"
+        );
         std::fs::write(&file, "{").unwrap();
         assert_eq!(read(&file), State::default());
     }

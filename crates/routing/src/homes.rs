@@ -22,14 +22,8 @@ pub struct SourceCandidate<'a> {
 /// The regions to which a replica that is being backfilled may forward, the preferred one first.
 ///
 /// A replica that is being removed stays the source until it is gone, because it forwards requests only after the next
-/// source has all its writes. Without takeovers there is no source, because no fence would stop the forwarding.
-pub fn backfill_sources<'a>(
-    candidates: impl Iterator<Item = SourceCandidate<'a>>,
-    supports_takeovers: bool,
-) -> Vec<&'a str> {
-    if !supports_takeovers {
-        return Vec::new();
-    }
+/// source has all its writes.
+pub fn backfill_sources<'a>(candidates: impl Iterator<Item = SourceCandidate<'a>>) -> Vec<&'a str> {
     let complete = candidates.filter(|it| {
         matches!(it.status, ReplicaStatus::Active | ReplicaStatus::Deleting) && !it.is_region_lost
     });

@@ -113,7 +113,7 @@ pub struct Record {
     pub restored_ms: u64,
     /// Increases when the region is rebuilt without its data.
     pub incarnation: u64,
-    /// The target of the region's evacuation. Below the feature level of handovers, only a Draining region has one.
+    /// The target of the region's evacuation.
     pub target: Option<String>,
     /// The region is Lost or Recovering because of the `auto` policy.
     pub is_automatic: bool,
@@ -217,8 +217,6 @@ struct Region {
     currency: currency::RegionCurrency,
     handover: handover::ReturnState,
     seen: rejoin::PreviousDecision,
-    /// The target of the drain that this router observed, in a cluster that does not record it.
-    drained_to: Option<usize>,
 }
 
 impl Region {
@@ -328,7 +326,6 @@ impl RegionSelector {
             .cloned();
         region.record = Some(record);
         forgotten.inspect(|record| self.preserve_failback(index, record));
-        self.observe_drain(index);
         self.review_abandonment(index);
     }
 
@@ -494,7 +491,6 @@ impl RegionSelector {
         if matches!(reason, Reason::Preference | Reason::Unproven) {
             self.end_provisional_failovers_after_return();
         }
-        self.forget_other_drains();
         self.renew_unused_tokens();
         step
     }

@@ -81,7 +81,7 @@ pub struct ProbedClock {
 }
 
 impl ProbedClock {
-    /// `None` for a node of a release before 0.4.0.
+    /// `None` if the response has no valid clock reading.
     pub fn of(response: &HeaderMap, probe_sent: Duration) -> Option<ProbedClock> {
         Some(ProbedClock { reading: ClockReading::parse(response.get(&CLOCK)?)?, probe_sent })
     }

@@ -38,8 +38,8 @@ pub enum StorageError {
     /// The directory was created by another engine.
     #[error("{} holds data of another engine", dir.display())]
     OtherEngine { dir: PathBuf },
-    /// The data of an older release cannot be converted. None of it is lost.
-    #[error("{} of an older release cannot be converted: {why}", dir.display())]
+    /// The data in format 1 cannot be converted. None of it is lost.
+    #[error("{} has an old format and cannot be converted: {why}", dir.display())]
     Conversion { dir: PathBuf, why: String },
     /// The file is encrypted with a key that was not provided. The file is not damaged.
     #[error("{} is encrypted with a key that is not available", file.display())]

@@ -20,7 +20,6 @@ use futures_util::future::join_all;
 use meridian_api::backend::BackendError;
 use meridian_api::transactions::transact::{TransactWrite, TransactWriteOutcome};
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_model::{AttributeValue, partition_prefix};
 use meridian_partition::transact::{Participant, Token, Transact, TransactId, TransactResponse};
@@ -112,9 +111,6 @@ impl Claim {
 
     /// Whether an ancestor of the keeper has stored the token with other parameters.
     pub(super) async fn is_reused_across_split(&self, node: &NodeContext) -> Result<bool, Failure> {
-        if !node.feature_level().allows(Feature::DurableTokens) {
-            return Ok(false);
-        }
         let catalog = node.catalog();
         let mut requests = Vec::new();
         let keeper = node.items.route(&catalog, self.table, &self.key).ok_or(ItemError::NoTable)?;
@@ -139,9 +135,6 @@ impl Claim {
     /// already includes the token. A failure does not affect the transaction, which may have been
     /// applied by then.
     pub(super) async fn store(&self, node: &NodeContext, home: Participant) {
-        if !node.feature_level().allows(Feature::DurableTokens) {
-            return;
-        }
         let attempts = async {
             while let Some(participant) =
                 participant_for_key(node, self.table, &self.key).filter(|it| *it != home)

@@ -34,7 +34,6 @@ use meridian_api::transactions::transact::{
 };
 use meridian_base::TableId;
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_partition::transact::{
     CancellationCause, Participant, Token, Transact, TransactId, TransactRef, TransactResponse,
@@ -220,7 +219,6 @@ impl Coordinator {
         let began_ms = self.node.options.clock.now_ms() + allowance_ms(count);
         let allowance = Duration::from_millis(allowance_ms(count));
         let head = TransactRef { id: random_id(), home, began_ms };
-        let records_token = self.node.feature_level().allows(Feature::TokenRecords);
         let deadline = rt::now() + scope.timeouts.total() + allowance;
         let transaction = Transaction {
             node: &self.node,
@@ -229,7 +227,6 @@ impl Coordinator {
             claim,
             head,
             count,
-            records_token,
             allowance,
             deadline,
         };
@@ -254,8 +251,6 @@ struct Transaction<'n> {
     head: TransactRef,
     /// The number of actions.
     count: usize,
-    /// Whether the feature level allows token records.
-    records_token: bool,
     /// The additional time for preparing many actions.
     allowance: Duration,
     deadline: rt::Instant,
@@ -295,8 +290,8 @@ impl Transaction<'_> {
         let (participant, actions) = parts.into_iter().next().ok_or(BackendError::Internal)?;
         let writes = actions.into_iter().map(|(_, write)| write).collect();
         let step = match token {
-            Some(token) if self.records_token => Transact::SingleRecorded(self.head, token, writes),
-            token => Transact::Single(self.head, token, writes),
+            Some(token) => Transact::SingleRecorded(self.head, token, writes),
+            None => Transact::Single(self.head, None, writes),
         };
         let (response, ()) =
             join(self.send_first_step(participant, step), self.store_claim()).await;
@@ -321,8 +316,7 @@ impl Transaction<'_> {
             participants.contains(&self.head.home),
             "the home partition is not a participant"
         );
-        let recorded = token.as_ref().filter(|_| self.records_token);
-        let (done, prepared_ms) = match self.prepare(parts, recorded).await {
+        let (done, prepared_ms) = match self.prepare(parts, token.as_ref()).await {
             Ok(held) => held,
             Err(outcome) => {
                 self.release(&participants).await;

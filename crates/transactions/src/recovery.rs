@@ -16,7 +16,6 @@ use super::token_expiry::{Remaining, TokenExpiry};
 use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use meridian_control::feature_level::Feature;
 use meridian_partition::layout;
 use meridian_partition::transact::{
     Abandoned, Decision, Participant, Transact, TransactId, TransactRef, TransactResponse,
@@ -176,8 +175,8 @@ impl Recovery {
         Ok(has_unfinished)
     }
 
-    /// Returns a partition to its region's transactions if its table's reversal has not done so, because it ended just
-    /// as the cluster was finalized.
+    /// Returns a partition to its region's transactions if its table's reversal has not done so, which stored marks
+    /// from the time of an upgrade can show.
     async fn end_obsolete_placement(&self) -> Result<(), RecoveryError> {
         let placement = self.hosted.replica.marks().placement;
         let is_regional = || {
@@ -204,15 +203,10 @@ impl Recovery {
         let request = ItemRequest::Transact(Box::new(step));
         let table = self.node.catalog().table_by_id(self.hosted.spec.table).cloned();
         let shared = table.as_ref().and_then(|table| table.strong().and(table.global.as_ref()));
-        // The marks show that the cluster is finalized even if this node's global state lags.
-        let may_relay = self.node.feature_level().allows(Feature::StrongTransactions)
-            || self.hosted.replica.marks().placement.is_shared;
         let items = &self.node.items;
         let response = match shared {
-            Some(shared) if may_relay => items.send_through_any_region(shared, to, &request).await,
-            Some(_) | None => {
-                items.send_to_partition_confirmed(to.table, to.partition, &request).await
-            }
+            Some(shared) => items.send_through_any_region(shared, to, &request).await,
+            None => items.send_to_partition_confirmed(to.table, to.partition, &request).await,
         };
         step_response(response?)
     }
@@ -241,8 +235,8 @@ impl Recovery {
             Ok(other) => return Err(RecoveryError::NoDecision(Box::new(other))),
             // The home partition no longer exists, so the transaction counts as aborted. A parent
             // partition is removed only after its committed transactions are resolved everywhere.
-            // From feature level 3, the same holds for a table, unless an operator forces its
-            // deletion, and for a strong table that leaves its regions.
+            // The same holds for a table, unless an operator forces its deletion, and for a
+            // strong table that leaves its regions.
             Err(ItemError::NoTable | ItemError::Moved) => None,
             Err(error) => return Err(error.into()),
         };

@@ -4,7 +4,6 @@
 
 use meridian_api::backend::BackendError;
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::TableRecord;
 use meridian_control::strong::Phase;
@@ -71,12 +70,6 @@ impl Scope {
         let Some(first) = tables.clone().find(|table| table.strong().is_some()) else {
             return Ok(Some(Scope::default()));
         };
-        if let Err(not_finalized) = node.feature_level().require(Feature::StrongTransactions) {
-            return Err(BackendError::IncompatibleTables(format!(
-                "Table {} has MultiRegionConsistency set to STRONG, and {not_finalized}.",
-                first.name
-            )));
-        }
         let regions = strong_regions(first);
         if let Some(other) = tables.clone().find(|table| strong_regions(table) != regions) {
             let global = node.control.global_state();

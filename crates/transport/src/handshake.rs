@@ -34,8 +34,6 @@ use crate::{PeerConfig, Secret, secret};
 
 const DIALLER: &[u8] = b"meridian peer dialler";
 const ACCEPTOR: &[u8] = b"meridian peer acceptor";
-/// Older releases neither send nor read `Refusal::same_id` and rely on this text, so it must not change.
-const SAME_ID_SUFFIX: &str = "is this node; another one uses its id";
 
 /// The authenticated node at the other end of a connection.
 pub(crate) struct Peer {
@@ -212,7 +210,7 @@ fn check_hello(
         );
     }
     if hello.from != 0 && hello.from == info.node.0 {
-        let reason = format!("node {} {SAME_ID_SUFFIX}", info.node);
+        let reason = format!("node {} is this node; another one uses its id", info.node);
         return Err(Refusal { reason, same_id: Some(true) });
     }
     if config.secret.is_none() && !is_loopback(remote) {
@@ -251,6 +249,7 @@ fn check_challenge(
 }
 
 /// Negotiates the protocol version. Both sides read the error, so it refers to each node by its id.
+/// [`crate::legacy::is_outdated`] depends on its wording.
 fn negotiate(info: &NodeInfo, peer: NodeId, theirs: Protocols) -> Result<u32, String> {
     let ours = info.protocols;
     ours.negotiate(theirs).ok_or_else(|| {
@@ -353,7 +352,7 @@ fn unexpected_step_error(step: Step) -> HandshakeError {
     match step {
         Step::Refusal(refusal) => {
             let reason = format!("the peer refused the connection: {}", refusal.reason);
-            if refusal.same_id.unwrap_or_else(|| refusal.reason.ends_with(SAME_ID_SUFFIX)) {
+            if refusal.same_id == Some(true) {
                 HandshakeError::SameId(reason)
             } else {
                 HandshakeError::Refused(reason)
@@ -400,57 +399,40 @@ mod tests {
 
     #[test]
     fn nobody_in_the_middle_talks_two_nodes_down() {
-        let one = speaking(1, 1, 3);
-        let two = speaking(2, 1, 2);
-        assert_eq!(exchange(&one, &two, |_| {}), (Ok(2), Ok(2)));
+        let one = speaking(1, 7, 9);
+        let two = speaking(2, 7, 8);
+        assert_eq!(exchange(&one, &two, |_| {}), (Ok(8), Ok(8)));
         let (admitted, introduced) = exchange(&one, &two, |hello| {
             hello.nonce = Bytes::from_static(&[7; NONCE_BYTES]);
         });
-        assert_eq!(admitted, Ok(1), "it looks like a node of the first release");
+        assert_eq!(admitted, Ok(7), "it looks like a node that supports only its oldest version");
         let reason = introduced.unwrap_err();
         assert!(reason.contains("the cluster secret is wrong"), "{reason}");
     }
 
-    /// Release 0.1.0 refuses every `protocol` other than 1 and every nonce of another length, sends
-    /// a purely random nonce, and proves the same transcript.
+    /// Release 0.6.0 advertises the versions 1 to 7.
     #[test]
-    fn a_node_of_the_first_release_is_spoken_to_in_version_1() {
-        let random = Bytes::from_static(&[7; NONCE_BYTES]);
-        let new = speaking(2, 1, 3);
-        let info = new.identity.info();
-        let its_hello =
-            Hello { protocol: 1, from: 1, to: 2, nonce: random.clone(), ..Hello::default() };
-        let loopback = "127.0.0.1".parse().unwrap();
-        assert_eq!(check_hello(&new, &info, loopback, &its_hello), Ok(1));
-        let ours = challenge(&new, info.clone(), &its_hello);
-        assert_eq!((ours.protocol, ours.nonce.len()), (1, 32));
+    fn the_previous_release_is_accepted_until_level_6_is_required() {
+        let Protocols { oldest, newest } = Protocols::SUPPORTED;
+        let current = speaking(1, oldest, newest);
+        assert_eq!(exchange(&current, &speaking(2, oldest, newest), |_| {}), (Ok(8), Ok(8)));
+        assert_eq!(exchange(&current, &speaking(2, 1, 7), |_| {}), (Ok(7), Ok(7)));
+        let acceptor = speaking(2, oldest, newest);
+        assert_eq!(exchange(&speaking(1, 1, 7), &acceptor, |_| {}), (Ok(7), Ok(7)));
 
-        let our_hello = hello(&info, NodeId(1));
-        assert_eq!((our_hello.protocol, our_hello.nonce.len()), (1, 32));
-        let mut its_challenge =
-            Challenge { protocol: 1, node: 1, nonce: random, ..Challenge::default() };
-        let secret = new.secret.as_ref().map(Secret::reveal);
-        its_challenge.proof = prove(secret, ACCEPTOR, &our_hello, &its_challenge);
-        assert_eq!(check_challenge(&new, &info, &our_hello, &its_challenge), Ok(1));
-    }
-
-    #[test]
-    fn the_text_of_a_refusal_counts_only_without_the_flag() {
-        let is_same_id = |reason: &str, same_id| {
-            let refusal = Refusal { reason: reason.to_owned(), same_id };
-            matches!(unexpected_step_error(Step::Refusal(refusal)), HandshakeError::SameId(_))
+        let is_refused = |peer: PeerConfig| {
+            let (admitted, introduced) = exchange(&current, &peer, |_| {});
+            admitted.is_err() && introduced.unwrap_err().contains("node 2 has to be upgraded")
         };
-        let released = "node 3 is this node; another one uses its id";
-        assert!(is_same_id(released, None));
-        assert!(!is_same_id(released, Some(false)));
-        assert!(is_same_id("other text", Some(true)));
-        assert!(!is_same_id("other text", None));
+        assert!(is_refused(speaking(2, 1, 6)));
+        current.identity.require_protocol(crate::PROTOCOL_OF_LEVEL_6);
+        assert!(is_refused(speaking(2, 1, 7)));
     }
 
     #[test]
     fn a_proof_covers_the_direction_and_the_whole_handshake() {
-        let hello = Hello { protocol: 1, from: 1, to: 2, nonce: nonce(), ..Hello::default() };
-        let challenge = Challenge { protocol: 1, node: 2, nonce: nonce(), ..Challenge::default() };
+        let hello = Hello { protocol: 7, from: 1, to: 2, nonce: nonce(), ..Hello::default() };
+        let challenge = Challenge { protocol: 7, node: 2, nonce: nonce(), ..Challenge::default() };
         let base = transcript(DIALLER, &hello, &challenge);
         let others = [
             transcript(ACCEPTOR, &hello, &challenge),
@@ -487,7 +469,7 @@ mod tests {
     fn without_a_secret_a_peer_from_elsewhere_is_refused() {
         let config = PeerConfig::new(crate::Identity::new(NodeId(2), "a"));
         let info = config.identity.info();
-        let hello = Hello { protocol: 1, from: 1, nonce: nonce(), ..Hello::default() };
+        let hello = Hello { protocol: 7, from: 1, nonce: nonce(), ..Hello::default() };
         let check = |config: &PeerConfig, remote: &str, hello: &Hello| {
             check_hello(config, &info, remote.parse().unwrap(), hello)
                 .err()

@@ -10,7 +10,7 @@
 //!   before it reads that message. A node that has heard of a new incarnation in any way, for example as a member in
 //!   a Raft entry, therefore refuses the earlier ones, however far its control state lags.
 //! - No frame is accepted from a superseded process, and a process that knows itself superseded accepts none.
-//! - Nothing is sent while the table is empty, as it is in every cluster that an older release can belong to.
+//! - Nothing is sent while the table is empty.
 //! - A process without a cluster has no incarnation yet, so calls by address to and from it are not checked.
 //!
 //! Tested by `tests/incarnations.rs`.

@@ -27,7 +27,9 @@ mod handshake;
 mod incarnations;
 mod injection;
 mod kind;
+mod legacy;
 mod meter;
+mod payload;
 mod poison;
 #[rustfmt::skip]
 mod proto;
@@ -53,11 +55,8 @@ pub use injection::switch::{Switch, SwitchedIo};
 pub use kind::{CallError, Kind};
 pub use meridian_client::Secret;
 pub use meridian_client::tls::Encryption;
-pub use protocol::{
-    CURRENCY_REPORTS, FEATURE_LEVELS, GLOBAL_GROUP_REPLACED, HANDOVERS, HEALTH_REPORTS, IDENTITIES,
-    ItemPayload, LIVENESS_ROUNDS, NODE_BATCHES, Payload, REQUEST_TIMING, SHARED_OBSERVATIONS,
-    SLEEPING_PARTITIONS, TAKEOVERS,
-};
+pub use payload::Payload;
+pub use protocol::PROTOCOL_OF_LEVEL_6;
 pub use server::serve::{Handler, Listener, PeerServer, serve};
 pub use simulated::{Duplex, MessageSink, MessageStream, SimulatedNetwork};
 pub use starts::{StartMark, Starts};

@@ -21,7 +21,7 @@ pub struct Frame {
     /// From Proof on, and only once some node has had several incarnations.
     #[prost(message, optional, tag = "5")]
     pub incarnations: ::core::option::Option<Incarnations>,
-    /// With Proof and Welcome: the last report that the sender has from the receiver. Older releases ignore it.
+    /// With Proof and Welcome: the last report that the sender has from the receiver.
     #[prost(message, optional, tag = "6")]
     pub remembered: ::core::option::Option<StartMark>,
     /// From the dialler of a session, from version 6 on: no call is pending. Until its next frame, neither side sends
@@ -33,7 +33,7 @@ pub struct Frame {
 pub struct StartMark {
     #[prost(uint64, tag = "1")]
     pub counter: u64,
-    /// The start during which the counter had that value. Older releases report none.
+    /// The start during which the counter had that value.
     #[prost(uint64, optional, tag = "2")]
     pub start: ::core::option::Option<u64>,
 }
@@ -150,7 +150,7 @@ pub struct Welcome {}
 pub struct Refusal {
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
-    /// Whether the reason is that both nodes have the same id. Older releases omit it.
+    /// Whether the reason is that both nodes have the same id.
     #[prost(bool, optional, tag = "2")]
     pub same_id: ::core::option::Option<bool>,
 }
@@ -611,4 +611,4 @@ pub mod peer_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-// fingerprint 427c278861b8e190
+// fingerprint 3cd298a42ac5a2d4

@@ -21,7 +21,7 @@ use crate::{Identity, proto};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StartMark {
     pub counter: u64,
-    /// The id of the start during which the counter had that value. Older releases report none.
+    /// The id of the start during which the counter had that value.
     pub start: Option<u64>,
 }
 

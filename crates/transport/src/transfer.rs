@@ -22,7 +22,7 @@ use crate::connection::keepalive::Keepalives;
 use crate::connection::outbound;
 use crate::meter::{Direction, Meter};
 use crate::proto::{Frame, Part, PartStep};
-use crate::{CallError, Kind, Payload, Timing};
+use crate::{CallError, Kind, Timing};
 
 /// Why the chunks of a transfer ended early.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -45,7 +45,7 @@ pub(crate) fn part(step: PartStep, kind: Option<Kind>, payload: Bytes) -> Frame 
 pub(crate) async fn send<S>(
     dialled: Dialled,
     kind: Kind,
-    header: impl Payload,
+    header: Bytes,
     chunks: S,
     timing: &Timing,
     meter: Meter,
@@ -53,7 +53,6 @@ pub(crate) async fn send<S>(
 where
     S: Stream<Item = Result<Bytes, String>> + Send + 'static,
 {
-    let header = header.encode(dialled.peer.protocol);
     check_size(&header)?;
     if dialled.path.faults.drops(kind, &header) {
         tokio::time::sleep(timing.silence_max).await;

@@ -142,28 +142,23 @@ def test_rendered_manifests_cannot_name_another_secret(folder, program):
 
 
 @pytest.mark.soak
-def test_only_a_new_release_gets_the_defaults_of_a_new_topology(folder, program):
+def test_an_upgrade_adds_the_default_settings_and_their_annotation(folder, program):
     defaults = {"follow_routers", "leave_degraded", "read_leases"}
     with contextlib.ExitStack() as held:
-        plane = ControlPlane(folder, held)
-        new, old = Release(plane, program, "new"), Release(plane, program, "old")
+        release = Release(ControlPlane(folder, held), program, "us")
 
-        def enabled_after(release, verb, values=None):
+        def enabled_after(verb, values=None):
             release.helm(verb, "--no-hooks", values=values)
             files = release.kubectl("get", "configmaps", "--output=jsonpath={..data}").stdout
             return {name for name in defaults if f"{name} = true" in files}
 
-        assert enabled_after(new, "install") == defaults
-        assert enabled_after(new, "upgrade") == defaults
-        without = enabled_after(new, "upgrade", {"node.settings.read_leases": False})
-        assert without == defaults - {"read_leases"}
-        assert not enabled_after(old, "install", {"image.tag": "0.3.0"})
-        assert not enabled_after(old, "upgrade", {"image.tag": "next"})
-        assert "follow_routers" not in old.helm("template").stdout
-        for release, expected in ((new, defaults), (old, set())):
-            wait_for_pods(release, node=3)
-            release.helm("uninstall")
-            assert enabled_after(release, "install") == expected
+        assert enabled_after("install") == defaults
+        release.kubectl("annotate", "configmaps,secrets", "--all", "meridian/defaults-")
+        assert enabled_after("upgrade", {"image.tag": "next"}) == defaults
+        # The chart of 0.6.0 needs the annotation to keep the settings after a rollback.
+        for kind, name in (("configmap", "meridian"), ("secret", "meridian-record")):
+            metadata = json.loads(release.kubectl("get", kind, name, "--output=json").stdout)["metadata"]
+            assert metadata["annotations"]["meridian/defaults"] == "true"
 
 
 def wait_for_pods(release, **counts):

@@ -90,6 +90,15 @@ def test_settings_keep_their_types(folder):
         assert f" {line}\n" in manifest
 
 
+def test_default_settings_are_enabled_unless_the_values_disable_them():
+    defaults = {"read_leases": "node", "follow_routers": "router", "leave_degraded": "router"}
+    enabled = template({}, "--is-upgrade").stdout
+    disabled = template({f"{part}.settings.{name}": False for name, part in defaults.items()}).stdout
+    for name in defaults:
+        assert re.findall(rf" {name} = (.*)", enabled) == ["true"]
+        assert re.findall(rf" {name} = (.*)", disabled) == ["false"]
+
+
 def test_an_upgrade_does_not_bootstrap():
     assert "kind: Job" in template({}).stdout
     assert "kind: Job" not in template({}, "--is-upgrade").stdout

@@ -120,14 +120,13 @@ def check_upgrade(old, new, folder):
     package = build(new, folder / "new", "deb")
     old_package = package if old == new else build(old, folder / "old", "deb")
     with booted(folder) as machine:
-        has_faults = old == new  # Release 0.2.0 cannot inject faults.
-        deploy(machine, old_package, "allow_faults = true\n" if has_faults else "")
+        deploy(machine, old_package, "allow_faults = true\n")
         pids = [machine.unit(unit, "MainPID") for unit in UNITS[:2]]
         machine.install(package)
         assert machine.run("meridian", "--version").split()[1] == version_of(new)
         put(ROUTER, "notes", "second", ask=insist)
 
-        if has_faults:
+        if old == new:
             # This fault makes the node execute its binary again, although dpkg has deleted the file.
             machine.run(*ADMIN, "fault", "start", "crash", "--node=1", "--for=1s")
             environment = machine.root / f"proc/{pids[0]}/environ"

@@ -1,6 +1,5 @@
-"""A table whose archive was started by an older release splits after the upgrade, and is restored to times
-before and after that. The older release then restores the table from that archive if it supports splits,
-and otherwise refuses the archive.
+"""A table whose archive was started by the previous release splits after the upgrade, and is restored to
+times before and after that. The previous release then restores the table from that archive.
 """
 
 import contextlib
@@ -15,7 +14,6 @@ from support.meridian import create_table, insist, until
 from support.servers import NODES, REGIONS, TABLE, all_items, servers_of
 
 SPLIT_BYTES = 1 << 16
-SPLITS_FEATURE_LEVEL = 2
 
 
 def admin(program, folder, *words):
@@ -79,7 +77,7 @@ def items_of(endpoint, table):
 
 
 @pytest.mark.soak(minutes=2)
-def test_archive_of_an_older_release_survives_splits(released, program, folder):
+def test_archive_of_the_previous_release_survives_splits(released, program, folder):
     archive = folder / "archive"
     archive.mkdir()
     (folder / "archive.key").write_text(secrets.token_hex(32))
@@ -91,8 +89,6 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
         insist(endpoint, "UpdateContinuousBackups", {"TableName": TABLE, **recovery})
         window_start(endpoint)
-        # Releases before 0.3.0 do not report their level.
-        released_level = answer(released, home, "status").get("feature_level", 1)
         moments, earliest = [write(endpoint, "old")], window_start(endpoint)
 
         configure(nodes, f"split_bytes = {SPLIT_BYTES}\n")
@@ -114,11 +110,7 @@ def test_archive_of_an_older_release_survives_splits(released, program, folder):
         number = next(archive.glob("*/*/tables/*/splits")).parent.name
         source = ["--from-cluster", cluster, "--from-region", REGIONS[0]]
         done = admin(released, folder / "old", "restore", number, "again", *source)
-        if released_level < SPLITS_FEATURE_LEVEL:
-            assert done.returncode != 0 and "its format is unknown" in done.stderr, done
-        else:
-            assert done.returncode == 0, done
-            # Release 0.3.0 ignores bundles, so its latest restorable time can be earlier.
-            answer(program, home, "restore", TABLE, "again", "--at", json.loads(done.stdout)["at"])
-            restored = until("the table is readable", lambda: items_of(old_endpoint, "again"))
-            assert moments[0][1] <= restored == items_of(endpoint, "again")
+        assert done.returncode == 0, done
+        answer(program, home, "restore", TABLE, "again", "--at", json.loads(done.stdout)["at"])
+        restored = until("the table is readable", lambda: items_of(old_endpoint, "again"))
+        assert moments[0][1] <= restored == items_of(endpoint, "again")

@@ -222,7 +222,7 @@ def test_a_cluster_is_recovered_from_a_locked_vault_without_touching_production(
 
 
 @pytest.mark.soak(minutes=1)
-def test_the_copies_of_an_earlier_release_are_recovered_into_another_region(program, released, folder):
+def test_the_copies_of_the_previous_release_are_recovered_into_another_region(program, released, folder):
     (folder / "vault").mkdir()
     (folder / "vault.key").write_text("cd" * 32)
     vault = f'vaults.far.url = "file://{folder}/vault"\nvaults.far.key_file = "{folder}/vault.key"\n'
@@ -237,10 +237,7 @@ def test_the_copies_of_an_earlier_release_are_recovered_into_another_region(prog
         expiry = {"Enabled": True, "AttributeName": "ends"}
         insist(lost.endpoint, "UpdateTimeToLive", {"TableName": "orders", "TimeToLiveSpecification": expiry})
         copy(lost, "r", "orders")
-        # Feature level 4, which release 0.5.0 introduced, writes descriptions to a vault.
-        is_described = lost.admin("status").get("feature_level", 0) >= 4
-        if is_described:
-            until("the vault has a description", lambda: list(folder.glob("vault/*/r/tables/0/meta/*[0-9]")))
+        until("the vault has a description", lambda: list(folder.glob("vault/*/r/tables/0/meta/*[0-9]")))
         lose(lost)
 
         new = Region(program, folder / "new", held, vault, regions=("x",))
@@ -253,7 +250,7 @@ def test_the_copies_of_an_earlier_release_are_recovered_into_another_region(prog
         assert states(taken, "tables", "table") == {"orders": "recovered"}
         assert ["another table of this name" in row["why"] for row in taken["failed"]] == [True]
         warnings = " ".join(row["warning"] for row in taken["warnings"])
-        assert ("the vault has no description" not in warnings) == is_described
+        assert "the vault has no description" not in warnings
         assert "attribute ends" in warnings
         insist(new.endpoint, "DeleteTable", {"TableName": "users"})
         until("it is gone", lambda: len(new.admin("tables")["tables"]) == 1)

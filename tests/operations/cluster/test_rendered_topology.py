@@ -20,8 +20,8 @@ def render(program, folder, settings=""):
     return subprocess.run(words, capture_output=True, text=True)
 
 
-def check_configurations(program, folder, tree):
-    files = sorted((folder / "out" / tree).glob("*/*.toml"))
+def check_configurations(program, folder):
+    files = sorted((folder / "out/hosts").glob("*/*.toml"))
     assert len(files) == 9
     for file in files:
         installed, etc = folder / file.name, folder / "out/hosts" / file.parent.name
@@ -37,15 +37,14 @@ def test_the_documented_example(program, folder):
     first = json.loads(render(program, folder).stdout)
     assert first["added_nodes"] == list(range(1, 8)) and first["warnings"] == []
     assert json.loads(render(program, folder).stdout)["written"] == []
-    check_configurations(program, folder, "hosts")
+    check_configurations(program, folder)
 
 
 @pytest.mark.soak(minutes=1)
-def test_the_released_binary_accepts_its_variants(program, released, folder):
-    newer = "allow_faults = true\nrepair_delay_ms = 60000\nbackup_memory_bytes = 100_000_000"
-    (folder / "out/hosts-0.2.0").mkdir(parents=True)
-    render(program, folder, newer).check_returncode()
-    check_configurations(released, folder, "hosts-0.2.0")
+def test_the_released_binary_accepts_the_files(program, released, folder):
+    """A cluster can be rolled back after its files were rendered again."""
+    render(program, folder).check_returncode()
+    check_configurations(released, folder)
 
 
 @pytest.mark.ci
@@ -66,4 +65,3 @@ def test_each_command_names_the_next(program, folder, layout):
     assert re.search(r"ansible-playbook -i prod/inventory.yaml \S+/site.yaml", rendered.stdout)
     nodes = [line for line in rendered.stdout.splitlines() if line.startswith("node ")]
     assert len({line.index(" 10.") for line in nodes}) == 1
-    assert not (folder / "prod/hosts-0.2.0").exists()

@@ -1,20 +1,22 @@
-"""Three regions of three nodes and their router are upgraded one by one under 100 writes a second, rolled
-back, upgraded again and finalized. Clients that retry like the AWS SDKs see no failure, no acknowledged write
-is lost, and all replicas are equal. Finalizing is refused while a node runs the old binary, and afterwards
-the old binary is refused. The binary of `--released` must support a lower feature level. If it supports
-tables with an RPO limit and strong tables, the load includes one of each, and a backfill lasts from before
-the upgrade until after its finalization.
+"""Three regions of the previous release and their router are upgraded one by one under 100 writes a second,
+rolled back, upgraded again and finalized. Clients that retry like the AWS SDKs see no failure, no
+acknowledged write is lost, and all replicas are equal. Finalizing is refused while a node runs the old
+binary, and afterwards the old binary is refused. The load includes a table with an RPO limit and a strong
+table, and a backfill lasts from before the upgrade until after its finalization.
 """
 
-import contextlib
 import json
 import pathlib
 import subprocess
 
 import pytest
 
-from support.meridian import Failed, call, create_table, has, insist, put, until
-from support.servers import NODES, REGIONS, Load, Server, add_replica, all_items, check_content, founded
+from support.meridian import call, create_table, has, insist, put, until
+from support.servers import NODES, REGIONS, Cluster, Load, Server, add_replica, all_items
+
+RELEASED_FEATURE_LEVEL = 5
+FEATURE_LEVEL = 6
+WRITES_PER_RESTART = 50
 
 
 def expect(is_true, what):
@@ -58,9 +60,7 @@ def check_old_is_refused(old, new, server):
     server.replace(new)
 
 
-def create_level_2_tables(old, endpoint, tools):
-    if json.loads(admin(old, tools, "status").stdout).get("feature_level", 1) < 2:
-        return []
+def create_bounded_and_strong_tables(old, endpoint, tools):
     create_table(endpoint, "bounded")
     add_replica(endpoint, REGIONS[1], "bounded")
     expect(admin(old, tools, "table", "set-rpo", "bounded", "30s").returncode == 0, "the limit is set")
@@ -80,7 +80,7 @@ class Backfill:
     def __init__(self, old, endpoint, tools):
         self.endpoint, self.tools, self.written = endpoint, tools, set()
         nodes = json.loads(pathlib.Path(tools[1]).read_text())["regions"][1]["nodes"]
-        self.replica = nodes[NODES - 1]["endpoint"]
+        self.replica = nodes[-1]["endpoint"]
         create_table(endpoint, self.TABLE)
         self.go_on(endpoint, 200)
         # The fault accepts only a global table.
@@ -101,13 +101,6 @@ class Backfill:
         replicas = insist(self.endpoint, "DescribeTable", {"TableName": self.TABLE})["Table"]["Replicas"]
         return next(one["ReplicaStatus"] for one in replicas if one["RegionName"] == REGIONS[1])
 
-    def check_refusal(self, program):
-        """Below feature level 4, the replica does not forward requests to its source."""
-        if json.loads(admin(program, self.tools, "status").stdout)["feature_level"] >= 4:
-            return
-        with pytest.raises(Failed, match="503.*backfilled"):
-            has(self.replica, self.TABLE, "item-0")
-
     def finish(self, new):
         expect(until("the replica forwards", lambda: has(self.replica, self.TABLE, "item-0")), "an old item")
         self.go_on(self.replica)
@@ -118,45 +111,40 @@ class Backfill:
             expect(all_items(endpoint, table=self.TABLE) == self.written, "the replica has every item")
 
 
-@pytest.mark.soak(minutes=6)
-def test_rolling_upgrade(released, program, folder):
+@pytest.mark.soak(minutes=2)
+def test_rolling_upgrade(released, program, folder, held, other_nodes=1):
+    """The first region has three nodes, and each of the others has `other_nodes`."""
     old, new = released, program
-    with contextlib.ExitStack() as held:
-        faults = "allow_faults = true"
-        servers, endpoint, tools = founded(old, folder, held, regions=REGIONS, node_settings=faults)
-        last_node, tables = len(servers) - 1, create_level_2_tables(old, endpoint, tools)
-        backfill = tables and Backfill(old, endpoint, tools)
+    sizes = dict.fromkeys(REGIONS, other_nodes) | {REGIONS[0]: NODES}
+    faults = "allow_faults = true"
+    cluster = Cluster.start(old, folder, held, regions=REGIONS, node_settings=faults, size=sizes)
+    servers, endpoint, tools = cluster
+    last_node, tables = len(servers) - 1, create_bounded_and_strong_tables(old, endpoint, tools)
+    backfill = Backfill(old, endpoint, tools)
 
-        @contextlib.contextmanager
-        def under_load(what):
-            load = Load(endpoint, what, tables=tables)
-            load.go_on()
-            yield load
-            load.end()
-            check_content(new, endpoint, load, tools)
-            print(
-                f"{what}: {len(load.acknowledged)} writes, none lost, no request failed, replicas equal; "
-                f"the longest write with its read took {load.slowest_s:.1f} s"
-            )
+    def check(load, what, level):
+        cluster.verify(new, load)
+        assert cluster.admin(new, "status")["feature_level"] == level
+        print(
+            f"{what}: {len(load.acknowledged)} writes, none lost, no request failed, replicas equal; "
+            f"the longest write with its read took {load.slowest_s:.1f} s"
+        )
 
-        for program, what in ((new, "upgraded"), (old, "rolled back"), (new, "upgraded again")):
-            with under_load(what) as load:
-                for number, server in enumerate(servers, 1):
-                    if what == "upgraded" and number == last_node:
-                        check_not_finalized(new, tools, last_node)
-                    server.replace(program)
-                    load.go_on()
-                    if backfill:
-                        backfill.go_on(endpoint)
-        if backfill:
-            backfill.check_refusal(new)
-        with under_load("finalized") as load:
-            finalized = admin(new, tools, "upgrade", "finalize")
-            expect(finalized.returncode == 0 and json.loads(finalized.stdout)["raised"], finalized)
-            load.go_on()
-            if tables:
-                backfill.finish(new)
-                # Its other replicas have no generation of their own.
-                add_replica(endpoint, REGIONS[2], "bounded")
-            check_old_is_refused(old, new, servers[1])
-            load.go_on()
+    for binary, what in ((new, "upgraded"), (old, "rolled back"), (new, "upgraded again")):
+        with Load(endpoint, what, tables=tables) as load:
+            for number, server in enumerate(servers, 1):
+                if what == "upgraded" and number == last_node:
+                    check_not_finalized(new, tools, last_node)
+                server.replace(binary)
+                load.go_on(WRITES_PER_RESTART)
+                backfill.go_on(endpoint)
+        check(load, what, RELEASED_FEATURE_LEVEL)
+
+    with Load(endpoint, "finalized", tables=tables) as load:
+        assert cluster.admin(new, "upgrade", "finalize")["raised"]
+        load.go_on()
+        backfill.finish(new)
+        add_replica(endpoint, REGIONS[2], "bounded")
+        check_old_is_refused(old, new, servers[1])
+        load.go_on()
+    check(load, "finalized", FEATURE_LEVEL)

@@ -24,7 +24,6 @@ from support.meridian import (
 )
 
 ONE_REGION = ["--regions", "a", "--nodes-per-region", 3]
-SPLITS_FEATURE_LEVEL = 2
 
 
 def admin(program, folder, *words):
@@ -137,18 +136,13 @@ def test_a_table_of_the_previous_release_splits_and_restores(program, released, 
         recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
         insist(endpoint, "UpdateContinuousBackups", {"TableName": "old", **recovery})
         times = {1000: fill(endpoint, 1000)}
-        # Releases before 0.3.0 do not report their level.
-        released_level = admin(released, folder, "status").get("feature_level", 1)
     with Running(program, *words, "--split-bytes", 16384, "--no-console"):
 
         def partitions():
             return admin(program, folder, "partition", "list", "old")["partitions"]
 
         times[1001] = fill(endpoint, 1001)
-        if released_level < SPLITS_FEATURE_LEVEL:
-            assert len(partitions()) == 4, "nothing splits before the upgrade is finalized"
-        else:
-            until("the table splits before the upgrade is finalized", lambda: len(partitions()) > 4, 120)
+        until("the table splits before the upgrade is finalized", lambda: len(partitions()) > 4, 120)
         admin(program, folder, "upgrade", "finalize")
         until("the table has split twice", lambda: len(partitions()) >= 16, 120)
         times[1002] = fill(endpoint, 1002)

@@ -44,14 +44,13 @@ def command_environment(cluster: Cluster) -> dict[str, str]:
 
 def main() -> None:
     parser = argument_parser(__doc__)
-    parser.add_argument("--no-faults", action="store_true", help="omit allow_faults, for an older release")
     parser.add_argument("--nodes-per-region", type=int, choices=(1, 3), default=3)
     end = sys.argv.index("--") if "--" in sys.argv else len(sys.argv)
     arguments, command = parser.parse_args(sys.argv[1:end]), sys.argv[end + 1 :]
     if not command:
         parser.error("a command is required after --")
     folder = enter_namespaces()
-    with deployed(arguments.program, folder, arguments.nodes_per_region, not arguments.no_faults) as cluster:
+    with deployed(arguments.program, folder, arguments.nodes_per_region) as cluster:
         sys.exit(subprocess.run(command, env=command_environment(cluster)).returncode)
 
 

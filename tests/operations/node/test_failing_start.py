@@ -66,7 +66,7 @@ def changing_keys(node):
 
 
 def converting(node):
-    """The engine has the format of release 0.1. The sample has no items, so they come from the Raft log."""
+    """The engine has the format of `lsm-tree`. The sample has no items, so they come from the Raft log."""
     node.create()
     put(node.url, TABLE, "in the log")
     node.kill()

@@ -1,4 +1,4 @@
-"""Any earlier release stores data in two regions of one node, and is killed. The new binary starts on the
+"""The previous release stores data in two regions of one node, and is killed. The new binary starts on the
 same directories and configuration files, and has all of it, before and after the upgrade is finalized. No
 peer can repair a node, so whatever it serves comes from its own files.
 """
@@ -68,16 +68,13 @@ def check_table(endpoint, table, indexes, items):
 class Data:
     def __init__(self, old, folder, held):
         self.old, self.folder, self.items, self.changes, self.rounds = old, folder, {}, 0, 0
-        # Release 0.2.0 added encryption, access keys and this command.
-        self.has_keys = subprocess.run([old, "cert", "--help"], capture_output=True).returncode == 0
         for number, name in enumerate(["archive", "master", "named", "cluster"]):
             (folder / f"{name}.key").write_text(f"a{number}" * 32)
             (folder / f"{name}.key").chmod(0o600)
         (folder / "archive").mkdir()
         settings = f'archive_dir = "{folder}/archive"\narchive_key_file = "{folder}/archive.key"\n'
-        if self.has_keys:
-            settings += f'encryption_key_file = "{folder}/master.key"\nengine_memory_bytes = {16 << 20}\n'
-            settings += f'named_keys.orders.file = "{folder}/named.key"\n'
+        settings += f'encryption_key_file = "{folder}/master.key"\nengine_memory_bytes = {16 << 20}\n'
+        settings += f'named_keys.orders.file = "{folder}/named.key"\n'
         secret = folder / "cluster.key"
         self.cluster = Cluster.start(old, folder, held, secret, REGIONS[:2], node_settings=settings, size=1)
         regions = json.loads((folder / "cluster.json").read_text())["regions"]
@@ -103,7 +100,7 @@ class Data:
             GlobalSecondaryIndexes=INDEX["GlobalSecondaryIndexes"],
             StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"},
             Tags=[{"Key": "team", "Value": "orders"}],
-            **({"SSESpecification": named} if self.has_keys else {}),
+            SSESpecification=named,
         )
         add_replica(self.home, REGIONS[1], "orders")
         recovery = {"PointInTimeRecoverySpecification": {"PointInTimeRecoveryEnabled": True}}
@@ -115,10 +112,9 @@ class Data:
         self.ask("UpdateTimeToLive", {"TableName": "sessions", "TimeToLiveSpecification": expiry})
         self.ask("DeleteTable", {"TableName": "deleted"})
         until("the table is deleted", lambda: "deleted" not in self.ask("ListTables", {})["TableNames"])
-        if self.has_keys:
-            self.cluster.admin(self.old, "user", "add", "carol", "--admin", "look")
-            key = self.cluster.admin(self.old, "key", "add", "carol")
-            (self.folder / "carol.json").write_text(json.dumps(key))
+        self.cluster.admin(self.old, "user", "add", "carol", "--admin", "look")
+        key = self.cluster.admin(self.old, "key", "add", "carol")
+        (self.folder / "carol.json").write_text(json.dumps(key))
 
     def write(self, endpoint):
         """Overwrites half of the previous round's items, adds as many, and deletes some in transactions."""
@@ -205,7 +201,7 @@ class Data:
 
 
 @pytest.mark.soak(minutes=3)
-def test_the_data_of_an_earlier_release_opens_whole(released, program, folder, held):
+def test_the_data_of_the_previous_release_opens_whole(released, program, folder, held):
     data = Data(released, folder, held)
     data.create()
     data.write(data.home)
@@ -236,9 +232,8 @@ def test_the_data_of_an_earlier_release_opens_whole(released, program, folder, h
         assert {position: stream.get(position) for position in earlier} == earlier
         until("the item expires", lambda it=step: not has(data.home, "sessions", f"{it}-short"), TIMEOUT_S)
         assert has(data.home, "sessions", "opened-long")
-        if data.has_keys:
-            key = ["--cluster", folder / "cluster.json", "--access-key-file", folder / "carol.json"]
-            subprocess.run([program, "admin", "tables", *key], check=True, stdout=subprocess.DEVNULL)
+        key = ["--cluster", folder / "cluster.json", "--access-key-file", folder / "carol.json"]
+        subprocess.run([program, "admin", "tables", *key], check=True, stdout=subprocess.DEVNULL)
         history[data.restorable_time()] = dict(data.items)
         data.check_restore(f"{step}-backup", "RestoreTableFromBackup", backup, backed_up)
         for second, items in history.items():

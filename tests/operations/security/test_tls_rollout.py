@@ -75,10 +75,9 @@ def unencrypted(servers):
 
 
 @pytest.mark.soak(minutes=2)
-def test_tls_rollout(program, folder, initial_binary=""):
-    """With `initial_binary`, the nodes run that older release until they get TLS."""
+def test_tls_rollout(program, folder):
     with contextlib.ExitStack() as held:
-        servers, endpoint, tools = founded(initial_binary or program, folder, held)
+        servers, endpoint, tools = founded(program, folder, held)
         first, second = (certify(program, f"{folder}/{at}") for at in ("first", "second"))
         old, new = ((made / "ca.crt").read_text() for made in (first, second))
         load = Load(endpoint, "encrypted")

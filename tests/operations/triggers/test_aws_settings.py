@@ -20,6 +20,16 @@ ARN = "arn:aws:kinesis:eu-west-1:123456789012:stream/changes"
 # Nothing listens at this address, so only the proxy can reach the endpoint.
 HIDDEN = "127.0.0.2"
 PASSWORD = "Basic " + base64.b64encode(b"user:p@ss").decode()
+ASSUMED_ROLE = b"""<AssumeRoleWithWebIdentityResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/">
+  <AssumeRoleWithWebIdentityResult>
+    <Credentials>
+      <AccessKeyId>ROLE</AccessKeyId>
+      <SecretAccessKey>s</SecretAccessKey>
+      <SessionToken>t</SessionToken>
+      <Expiration>2100-01-01T00:00:00Z</Expiration>
+    </Credentials>
+  </AssumeRoleWithWebIdentityResult>
+</AssumeRoleWithWebIdentityResponse>"""
 
 
 class Requests(http.server.BaseHTTPRequestHandler):
@@ -53,7 +63,7 @@ class Requests(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         body = self.rfile.read(int(self.headers["content-length"]))
         if body.startswith(b"Action="):
-            self.respond(b"<R><AccessKeyId>ROLE</AccessKeyId><SecretAccessKey>s</SecretAccessKey></R>")
+            self.respond(ASSUMED_ROLE)
             return
         self.server.seen.append((self.headers, json.loads(body)))
         if len(self.server.seen) == 1:

@@ -5,7 +5,6 @@ Measure with a release build.
 
 import pathlib
 import statistics
-import subprocess
 
 import numpy as np
 import pytest
@@ -66,12 +65,10 @@ def medians_in_turns(*searches):
 
 
 def comparable_release(request, program):
-    """The program of `--released`, unless it has no vector search or the other one is the quick build."""
+    """The program of `--released`, unless the other one is the quick build."""
     if request.config.getoption("--released") is None or pathlib.Path(program).parent.name == "debug":
         return None
-    released = request.getfixturevalue("released")
-    version = subprocess.check_output([released, "--version"], text=True).split()[1]
-    return released if [int(part) for part in version.split(".")[:2]] >= [0, 4] else None
+    return request.getfixturevalue("released")
 
 
 @pytest.mark.soak(minutes=1)

@@ -1,5 +1,5 @@
 """Deploys nine nodes and a router in network namespaces (see `network.py`), with the files of `deploy/config`
-but without their archive. It does not use `deploy render`, so that it can also deploy an older release.
+but without their archive. It does not use `deploy render`, so that it can also deploy the previous release.
 Requires root, iproute2 and nftables.
 """
 
@@ -28,15 +28,6 @@ from support.meridian import ROOT, playground, until
 # Passes the folder of a command to its run inside the namespaces.
 FOLDER_VARIABLE = "MERIDIAN_DRILLS_FOLDER"
 CONFIG = ROOT / "deploy/config"
-# The shipped settings that earlier releases do not know.
-NEWER_SETTINGS = (
-    "auto_join",
-    "follow_routers",
-    "leave_degraded",
-    "listen_regional",
-    "read_leases",
-    "require_s3_permissions",
-)
 POLICY = {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "dynamodb:*", "Resource": "*"}}
 
 
@@ -68,7 +59,6 @@ def deployed(
     program: str,
     folder: pathlib.Path,
     nodes_per_region: int = 3,
-    allow_faults: bool = True,
     extra: str = "",
     router_extra: str = "",
 ) -> Iterator[Cluster]:
@@ -80,7 +70,7 @@ def deployed(
     cluster = prepare(os.path.realpath(program), folder, nodes_per_region)
     cluster.router_settings = router_extra
     network = cluster.network = Network(folder, len(cluster.regions))
-    settings = extra + ("allow_faults = true\n" if allow_faults else "")
+    settings = extra + "allow_faults = true\n"
     for number, region in enumerate(cluster.regions, 1):
         cluster.drop_packets[region] = network.drop_command(number)
         cluster.restore_packets[region] = network.restore_command(number)
@@ -189,12 +179,7 @@ def write_config(cluster: Cluster, name: str, text: str, command: str) -> list[s
     file = folder / f"{name}.toml"
     file.write_text(text)
     words = [cluster.program, command, "--config", str(file)]
-    mistakes = subprocess.run([*words, "--check-config"], capture_output=True, text=True).stderr
-    for setting in NEWER_SETTINGS:
-        if f"{setting}: no such setting" in mistakes:
-            file.write_text(re.sub(rf"(?m)^{setting} = .*\n", "", file.read_text()))
-    if subprocess.run([*words, "--check-config"]).returncode != 0:
-        raise AssertionError(f"{file} is not accepted; a release without allow_faults needs --no-faults")
+    subprocess.run([*words, "--check-config"], check=True)
     return words
 
 

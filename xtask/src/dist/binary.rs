@@ -41,11 +41,6 @@ impl Binary {
     pub fn archive_name(&self) -> String {
         format!("meridian-{}-linux-{}", self.version, std::env::consts::ARCH)
     }
-
-    /// Whether the binary has a subcommand; those of releases before 0.3.0 have fewer.
-    pub fn has_command(&self, name: &str) -> bool {
-        tools::output(Command::new(&self.path).args([name, "--help"])).is_ok()
-    }
 }
 
 /// Debian's name for the architecture of this machine.
@@ -57,7 +52,7 @@ pub fn architecture() -> Result<&'static str> {
     }
 }
 
-/// Parses `meridian 0.3.0 (53f9c003)`, in which the commit is optional.
+/// Parses `meridian 0.7.0 (53f9c003)`, in which the commit is optional.
 fn parse_version(printed: &str) -> Option<(String, Option<String>)> {
     let mut words = printed.strip_prefix("meridian ")?.split_whitespace();
     let version = words.next()?;
@@ -89,10 +84,10 @@ mod tests {
 
     #[test]
     fn a_version_has_three_numbers_and_an_optional_commit() {
-        let with_commit = Some(("0.3.0".to_owned(), Some("53f9c003".to_owned())));
-        assert_eq!(parse_version("meridian 0.3.0 (53f9c003)\n"), with_commit);
-        assert_eq!(parse_version("meridian 0.1.0\n"), Some(("0.1.0".to_owned(), None)));
-        for other in ["tar 1.34.0", "meridian 0.3", "meridian 0.3.0-rc1", "meridian "] {
+        let with_commit = Some(("0.7.0".to_owned(), Some("53f9c003".to_owned())));
+        assert_eq!(parse_version("meridian 0.7.0 (53f9c003)\n"), with_commit);
+        assert_eq!(parse_version("meridian 0.6.0\n"), Some(("0.6.0".to_owned(), None)));
+        for other in ["tar 1.34.0", "meridian 0.7", "meridian 0.7.0-rc1", "meridian "] {
             assert_eq!(parse_version(other), None, "{other}");
         }
     }

@@ -54,12 +54,8 @@ impl Payload {
         for (from, to) in SHIPPED {
             copy_from_checkout(from, &prefix.join(to))?;
         }
-        if payload.binary.has_command("completion") {
-            payload.generate_completions()?;
-            payload.generate_manual()?;
-        } else {
-            eprintln!("warning: this binary cannot generate man pages or shell completions");
-        }
+        payload.generate_completions()?;
+        payload.generate_manual()?;
         Ok(payload)
     }
 

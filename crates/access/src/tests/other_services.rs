@@ -1,4 +1,4 @@
-//! Statements about other services: which are skipped, and which of those older versions cannot parse.
+//! Statements about other services, and which of them are skipped.
 
 use super::*;
 
@@ -25,7 +25,6 @@ fn a_statement_that_cannot_match_dynamodb_or_s3_is_skipped() {
         r#""Action":"sns:*","Resource":"arn:aws:sns:*:*:${saml:sub}""#.to_owned(),
     ] {
         let policy = parse(&members).expect(&members);
-        assert_eq!(policy.extended_statements(), [1], "{members}");
         let identity = Identity { user: user("a", &[]), policies: Some(vec![Arc::new(policy)]) };
         let is_allowed = |action| decide(&identity, action, "*", &Context::default(), None).is_ok();
         assert!(is_allowed("GetItem") && !is_allowed("PutItem"), "{members}");
@@ -67,17 +66,10 @@ fn a_skipped_statement_must_be_well_formed() {
 }
 
 #[test]
-fn only_what_older_versions_cannot_parse_is_extended() {
-    let extended = |members: &str| parse(members).unwrap().extended_statements().to_vec();
-    for members in [
-        r#""Action":"s3:*","Resource":"*""#,
-        r#""Action":"iam:*","Resource":"*","Condition":{"Bool":{"aws:SecureTransport":false}}"#,
-    ] {
-        assert!(extended(members).is_empty(), "{members}");
-    }
+fn only_the_policy_of_an_identity_may_use_the_prefix_of_s3() {
     let by_prefix = r#""Resource":"*","Condition":{"StringLike":{"s3:prefix":"a/*"}}"#;
     for action in ["s3:ListBucket", "iam:*"] {
-        assert_eq!(extended(&format!(r#""Action":"{action}",{by_prefix}"#)), [1], "{action}");
+        parse(&format!(r#""Action":"{action}",{by_prefix}"#)).expect(action);
     }
     let of_resource =
         format!(r#"{{"Statement":{{"Effect":"Deny","Principal":"*","Action":"*",{by_prefix}}}}}"#);

@@ -17,8 +17,6 @@ mod convert;
 mod identities;
 mod request;
 mod route;
-#[cfg(test)]
-mod samples;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -159,6 +159,12 @@ routes! {
     /// Raises the cluster to the highest feature level.
     finalize_upgrade(): POST "/admin/upgrade/finalize" => UpgradeFinalized,
         OPERATE, |_| AdminCall::FinalizeUpgrade;
+    /// The backups and histories of the node's region that would expire if the hold on old backups were released.
+    held_backups(): GET "/admin/upgrade/held-backups" => HeldBackups,
+        READ, |_| AdminCall::HeldBackups;
+    /// Releases the hold on old backups in every region, so that they expire. Does nothing if there is no hold.
+    release_old_backups(): POST "/admin/upgrade/release-backups" => Empty,
+        OPERATE, |_| AdminCall::ReleaseOldBackups;
     /// Adds a node that has contacted this one to their region.
     add_node(): POST "/admin/node/add", NodeRequest => NodeAdded,
         OPERATE, |request| AdminCall::NodeAdd { node: request.body()?.node };
@@ -201,7 +207,7 @@ routes! {
     /// Creates replicas of the node's tables in a region. Repeat it to follow the progress.
     fill_region(region): POST "/admin/region/{region}/fill", FillRequest => Fill,
         OPERATE, |request| AdminCall::RegionFill { region, tables: request.body()?.tables };
-    /// Makes a region a witness or a data region. Requires feature level 5.
+    /// Makes a region a witness or a data region.
     set_region_role(region): POST "/admin/region/{region}/role", RoleRequest => RoleSet,
         OPERATE, |request| AdminCall::RegionRole { region, is_witness: request.body()?.is_witness };
     /// Removes a Lost region permanently.
@@ -216,13 +222,13 @@ routes! {
     /// Stores a router's notices. Access keys cannot call this.
     post_notices(): POST "/admin/notices", Notices => Empty,
         OPERATE.routers_only(), |request| AdminCall::Notices(request.body()?);
-    /// The outages and evacuations that the cluster has recorded. It records them from feature level 5 on.
+    /// The outages and evacuations that the cluster has recorded.
     outage_records(): GET "/admin/outages" => OutageRecords,
         READ, |_| AdminCall::OutageRecords;
     /// Stores in memory which tables have traffic through a router. Access keys cannot call this.
     post_heartbeat(): POST "/admin/outages/heartbeat", RouterHeartbeat => HeardRouters,
         OPERATE.routers_only(), |request| AdminCall::RouterHeartbeat(request.body()?);
-    /// Records what a router has seen of an outage. Requires feature level 5. Access keys cannot call this.
+    /// Records what a router has seen of an outage. Access keys cannot call this.
     post_observation(): POST "/admin/outages/observation", PostedObservation => Empty,
         OPERATE.routers_only(), |request| AdminCall::ObserveOutage(Box::new(request.body()?));
     /// Splits a partition, and returns when its children serve requests.
@@ -231,7 +237,7 @@ routes! {
             let SplitRequest { table, partition } = request.body()?;
             AdminCall::PartitionSplit { table, partition }
         };
-    /// Starts or follows the split of every partition of a table. Requires feature level 3.
+    /// Starts or follows the split of every partition of a table.
     split_table(): POST "/admin/table/split", TableSplitRequest => TableSplit,
         OPERATE, |request| AdminCall::TableSplit(request.body()?);
     /// The progress and results of the background comparisons of the node's region.
@@ -246,7 +252,7 @@ routes! {
     /// The replicas, policies, deletion protection and point-in-time recovery of the tables in the node's region.
     protections(): GET "/admin/protections", ProtectionsQuery => RegionProtections,
         READ, |request| AdminCall::Protections(request.query()?);
-    /// Adds a replica that has the policies, tags and deletion protection of the node's copy. Requires feature level 5.
+    /// Adds a replica that has the policies, tags and deletion protection of the node's copy.
     add_replica(): POST "/admin/table/add-replica", AddReplicaRequest => Empty,
         OPERATE, |request| AdminCall::AddReplica(request.body()?);
     /// Enables point-in-time recovery in the node's region, or lengthens it.
@@ -265,10 +271,10 @@ routes! {
         OPERATE.drill_fenced(), |request| {
             AdminCall::TableShareReads(request.body_with_field("read_share", "removes the share")?)
         };
-    /// Makes regional tables strong together, while they serve. Repeat it to follow the progress. Requires feature level 5.
+    /// Makes regional tables strong together, while they serve. Repeat it to follow the progress.
     convert_tables(): POST "/admin/table/convert", ConvertRequest => StrongConversion,
         OPERATE, |request| AdminCall::ConvertTables(Box::new(request.body()?));
-    /// Returns strong tables together to the node's region. Repeat it to follow the progress. Requires feature level 5.
+    /// Returns strong tables together to the node's region. Repeat it to follow the progress.
     revert_tables(): POST "/admin/table/revert", RevertRequest => StrongConversion,
         OPERATE, |request| AdminCall::RevertTables(request.body()?);
     /// Lets the partial replicas of a table serve that has lost its last complete one.
@@ -286,7 +292,7 @@ routes! {
     /// What a rewind would do. It changes nothing, and needs the same permissions.
     preview_rewind(): POST "/admin/rewinds/preview", RewindRequest => RewindPreview,
         OPERATE, |request| RewindCall::Preview(request.body()?);
-    /// Starts undoing the changes of a period in a table. Requires feature level 4.
+    /// Starts undoing the changes of a period in a table.
     start_rewind(): POST "/admin/rewinds/start", RewindRequest => Rewind,
         OPERATE, |request| RewindCall::Start(request.body()?);
     /// A page of the items that a rewind leaves alone.
@@ -314,10 +320,10 @@ routes! {
     /// The tables of the node's region, with the copies or histories from which they were restored.
     recovered_tables(): GET "/admin/recovery/tables" => RecoveredTables,
         READ, |_| AdminCall::RecoveredTables;
-    /// Makes a table strong that was restored from a vault. Repeat it to follow the progress. Requires feature level 4.
+    /// Makes a table strong that was restored from a vault. Repeat it to follow the progress.
     recover_strong_table(): POST "/admin/recovery/strong", RecoverStrongRequest => StrongConversion,
         OPERATE, |request| AdminCall::RecoverStrong(Box::new(request.body()?));
-    /// Gives a table a disabled Kinesis destination, or enables it. Requires feature level 4.
+    /// Gives a table a disabled Kinesis destination, or enables it.
     recover_kinesis(): POST "/admin/recovery/kinesis", RecoverKinesisRequest => Empty,
         OPERATE, |request| AdminCall::RecoverKinesis(Box::new(request.body()?));
     /// The user backups of the node's region, with their plans and copies.
@@ -365,13 +371,13 @@ routes! {
             let RewrapRequest { cluster, region, vault } = request.body()?;
             AdminCall::Rewrap { cluster, region, vault }
         };
-    /// Deletes a history or backup of a region that no longer exists. Requires feature level 4.
+    /// Deletes a history or backup of a region that no longer exists.
     delete_archived(): POST "/admin/archive/delete", DeleteArchivedRequest => Empty,
         OPERATE, |request| AdminCall::DeleteArchived(Box::new(request.body()?));
     /// Creates a table and starts filling it from an archive.
     restore(): POST "/admin/restore", RestoreRequest => RestoreStarted,
         OPERATE, |request| convert::restore(request.body()?)?;
-    /// Starts a restore, rebuild or verification that ends without its caller, or continues an equal one. Requires feature level 3.
+    /// Starts a restore, rebuild or verification that ends without its caller, or continues an equal one.
     start_restore_job(): POST "/admin/restore-jobs/start", RestoreJobRequest => RestoreJob,
         OPERATE, |request| AdminCall::StartRestoreJob(Box::new(request.body()?));
     /// The progress or outcome of a restore job.
@@ -441,10 +447,10 @@ routes! {
     /// The recovery objectives, and the limits that they set for the tables of the node's region.
     objectives(): GET "/admin/objectives" => Objectives,
         READ, |_| AdminCall::Objectives;
-    /// Creates or replaces a recovery objective. Requires feature level 4.
+    /// Creates or replaces a recovery objective.
     set_objective(): POST "/admin/objectives/set", Objective => Empty,
         OPERATE, |request| AdminCall::SetObjective(Box::new(request.body()?));
-    /// Creates an objective, or adds tables to the equal one of that name. Requires feature level 5.
+    /// Creates an objective, or adds tables to the equal one of that name.
     extend_objective(): POST "/admin/objectives/extend", Objective => Empty,
         OPERATE, |request| AdminCall::ExtendObjective(Box::new(request.body()?));
     /// Removes a recovery objective.
@@ -453,7 +459,7 @@ routes! {
     /// The drills and outages that the cluster has recorded.
     runs(): GET "/admin/runs", RunsQuery => Runs,
         READ, |request| DrillCall::Runs(request.query()?);
-    /// Records a drill or an outage. Requires feature level 4.
+    /// Records a drill or an outage.
     record_run(): POST "/admin/runs/record", Run => Empty,
         OPERATE, |request| DrillCall::Record(request.body()?);
     /// The newest measurement of each table for the loss of each region, and that of its newest drill.
@@ -462,7 +468,7 @@ routes! {
     /// The drill that holds the cluster's lease.
     drill_lease(): GET "/admin/drill" => DrillLease,
         READ, |_| DrillCall::Lease;
-    /// Gives a drill the lease, unless another has it. Requires feature level 4.
+    /// Gives a drill the lease, unless another has it.
     acquire_lease(): POST "/admin/drill/acquire", AcquireLeaseRequest => DrillLease,
         OPERATE, |request| DrillCall::Acquire(request.body()?);
     /// Renews the lease of a drill, and stores its journal.

@@ -13,8 +13,7 @@ use crate::fault::{NodeFaults, StartFault, StopFault};
 /// The response of each node, by node id.
 pub type Responses = Vec<(u64, Result<NodeFaults, CallError>)>;
 
-/// The fault routes of a set of nodes. Nothing is retried. A node that is too old to have these routes responds with
-/// status 404.
+/// The fault routes of a set of nodes. Nothing is retried.
 #[derive(Clone)]
 pub struct FaultClient {
     nodes: Vec<(u64, Arc<AdminClient>)>,
@@ -36,17 +35,7 @@ impl FaultClient {
 
     /// Responses are in the order of `nodes`.
     pub async fn send_start(&self, nodes: &[u64], request: &StartFault) -> Responses {
-        let mut responses = self.post(nodes, &calls::start_fault(request)).await;
-        for (_, response) in &mut responses {
-            // Earlier releases have no error code for a kind that they do not know.
-            if let Err(CallError::Refused { status: 400, text, .. }) = response
-                && text.contains("unknown variant")
-            {
-                let kind = request.fault.kind.name();
-                *text = format!("its release does not have the fault {kind}; upgrade the cluster");
-            }
-        }
-        responses
+        self.post(nodes, &calls::start_fault(request)).await
     }
 
     /// Responses are in the order of `nodes`.

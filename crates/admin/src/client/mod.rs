@@ -29,7 +29,7 @@ pub use faults::{FaultClient, Responses};
 /// The header of admin calls that holds the cluster secret.
 pub const SECRET_HEADER: &str = "x-meridian-secret";
 /// The signed header that makes a call valid only once. With the value [`NONCE_REQUEST`], the node executes nothing,
-/// and responds with the status 428 and a nonce in the same header. Releases before 0.5.0 ignore it.
+/// and responds with the status 428 and a nonce in the same header.
 pub const NONCE_HEADER: &str = "x-meridian-nonce";
 pub const NONCE_REQUEST: &str = "request";
 /// A node that requires no nonces offers this value when it refuses the nonce of another process, because a proxy may

@@ -38,8 +38,8 @@ fn compare(table: &Table<'_>, from: &str, to: &str) -> Option<AccessConcern> {
     let access_in = |region: &str| table.copy_in(region).and_then(|copy| copy.access.as_ref());
     let unchecked = |region: &str| AccessConcern {
         description: format!(
-            "access in {to} was not checked, because {region} has not evaluated its policies; its release may precede \
-             0.6.0, or it has too many users and tables"
+            "access in {to} was not checked, because {region} has not evaluated its policies; it may have too many \
+             users and tables"
         ),
         is_unchecked: true,
     };

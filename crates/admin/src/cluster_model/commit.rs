@@ -115,7 +115,7 @@ impl<'e> World<'e> {
                 rank: self.home_rank(&replica.region, entry),
             })
         });
-        let sources = backfill_sources(candidates, self.cluster.newest.has_takeovers);
+        let sources = backfill_sources(candidates);
         sources.into_iter().find(|region| self.is_up(region))
     }
 

@@ -20,7 +20,7 @@ pub(crate) fn router(order: &str) -> RouterStatus {
     });
     RouterStatus {
         region: order[..1].to_owned(),
-        group: Some(names(order)),
+        group: names(order),
         failover_order: Some(names(&order[1..])),
         regions: regions.collect(),
         leave_after_ms: Some(1_000),

@@ -86,10 +86,10 @@ impl<'r, 'e> ModeledRouter<'r, 'e> {
             Some(names) => {
                 order.extend(names.iter().filter_map(|name| self.reachable_region(name)))
             }
-            // The router is of an earlier release, or only its metrics could be read.
+            // Only the router's metrics could be read.
             None => {
                 let configured = self.status.regions.iter().map(|it| &it.name);
-                let names = self.status.group.iter().flatten().chain(configured);
+                let names = self.status.group.iter().chain(configured);
                 let regions = names.filter_map(|name| self.reachable_region(name));
                 order.extend(regions.filter(|region| region.view.is_usable));
             }

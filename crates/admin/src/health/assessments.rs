@@ -6,11 +6,6 @@ use super::report::{NextStep, Report, Runbook, format_table_names};
 use crate::types::{ClusterStatus, TableAssessment, TableCondition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The feature level of 0.5.0, the first release whose nodes provide the evidence for an assessment.
-const EVIDENCE_LEVEL: u32 = 4;
-/// The feature level from which every node provides all of that evidence.
-const FULL_EVIDENCE_LEVEL: u32 = 5;
-
 /// Tables with the same condition, which have their copies and are served in the same regions.
 pub struct TableGroup<'a> {
     /// The assessment of the group's first table.
@@ -72,20 +67,12 @@ pub(super) fn find(
     if let Some(error) = error {
         let what = format!("the tables were not assessed ({error})");
         let next = NextStep::admin("remove the cause, and check", "tables");
-        if status.feature_level >= Some(EVIDENCE_LEVEL) {
-            report.concern(Runbook::LostRegion, what, next);
-        } else {
-            report.warning(Runbook::LostRegion, what, next);
-        }
+        report.concern(Runbook::LostRegion, what, next);
     }
 }
 
 /// Reports the tables whose condition is unknown, unless another finding already fails the strict check.
-pub(super) fn find_unknown(
-    status: &ClusterStatus,
-    assessments: &[TableAssessment],
-    report: &mut Report,
-) {
+pub(super) fn find_unknown(assessments: &[TableAssessment], report: &mut Report) {
     let unknown =
         Vec::from_iter(assessments.iter().filter(|it| it.condition == TableCondition::Unknown));
     let Some(first) = unknown.first() else { return };
@@ -96,9 +83,5 @@ pub(super) fn find_unknown(
     let reason = first.risk.as_deref().unwrap_or("evidence is missing");
     let what = format!("the condition of {tables} is unknown ({reason})");
     let next = NextStep::admin("remove the cause, and check", "tables");
-    if status.feature_level >= Some(FULL_EVIDENCE_LEVEL) {
-        report.concern(Runbook::LostRegion, what, next);
-    } else {
-        report.warning(Runbook::LostRegion, what, next);
-    }
+    report.concern(Runbook::LostRegion, what, next);
 }

@@ -9,6 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 type Affected<'a> = (BTreeSet<&'a str>, Option<&'a String>);
 
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
+    // The hold endangers nothing, and an operator may keep it deliberately, so it does not fail even a strict check.
+    if status.keeps_old_backups {
+        report.warning(
+            Runbook::Upgrade,
+            "since an upgrade, the cluster keeps old backups and histories that would otherwise expire",
+            NextStep::admin("to review and release them, run", "upgrade finalize"),
+        );
+    }
     for ArchiveFailure { region, node, error } in &status.archive_failures {
         report.concern(
             Runbook::Archive,

@@ -1,27 +1,26 @@
-//! Degraded regions and slow nodes, as the nodes themselves judge them. Releases before 0.4.0 report neither.
+//! Degraded regions and slow nodes, as the nodes themselves judge them.
 //!
 //! Tested below, and by `tests/operations/cluster/test_status_findings.py`.
 
 use super::report::{self, Command, Finding, NextStep, Report, Runbook};
 use crate::types::{Cause, ClusterStatus, Condition, NodeHealth, RegionHealth, Verdict};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::health as control;
 
-/// The feature level of 0.4.0, the first release that judges the health of regions.
-const HEALTH_LEVEL: u32 = 3;
-
 pub(super) fn find(status: &ClusterStatus, report: &mut Report) {
-    for health in status.health.iter().flatten() {
+    for health in &status.health {
         report.effects_of(Some(report::Cause::Region(health.region.clone())), |report| {
             check_region(health, report);
             health.nodes.iter().for_each(|node| check_node(&health.region, node, report));
         });
     }
-    if status.feature_level < Some(HEALTH_LEVEL) {
+    // A node that has not loaded its cluster yet measures nothing, and is reported as not ready.
+    if status.feature_level < FeatureLevel::FLOOR.0 {
         return;
     }
     // Only a region that has responded reports its own group.
     for region in status.groups.iter().filter_map(|group| group.region.as_ref()) {
-        if !status.health.iter().flatten().any(|health| health.region == *region) {
+        if !status.health.iter().any(|health| health.region == *region) {
             report.problem(
                 Runbook::Degraded,
                 format!("the health of region {region} was not checked, because it reports none"),
@@ -131,7 +130,7 @@ mod tests {
             "partitions_impaired": 6, "is_target": false, "is_withdrawn": false, "lag_ms": {}, "nodes": [node],
         });
         let mut report = Report::default();
-        let health = Some(vec![serde_json::from_value(health).unwrap()]);
+        let health = vec![serde_json::from_value(health).unwrap()];
         find(&ClusterStatus { health, ..ClusterStatus::default() }, &mut report);
         report
     }

@@ -21,7 +21,7 @@ pub fn merged(mut statuses: Vec<ClusterStatus>) -> ClusterStatus {
 }
 
 fn add_status(mut combined: ClusterStatus, other: ClusterStatus) -> ClusterStatus {
-    combined.feature_level = combined.feature_level.or(other.feature_level);
+    combined.keeps_old_backups |= other.keeps_old_backups;
     merge(&mut combined.groups, other.groups, PartialEq::eq, |_, _| false);
     merge(
         &mut combined.regions,
@@ -30,10 +30,12 @@ fn add_status(mut combined: ClusterStatus, other: ClusterStatus) -> ClusterStatu
         |new, old| new.epoch > old.epoch,
     );
     other.nodes.into_iter().for_each(|node| add_node(&mut combined.nodes, node));
-    if let Some(health) = other.health {
-        let known = combined.health.get_or_insert_default();
-        merge(known, health, |a, b| a.region == b.region, |new, _| new.region == other.region);
-    }
+    merge(
+        &mut combined.health,
+        other.health,
+        |a, b| a.region == b.region,
+        |new, _| new.region == other.region,
+    );
     combined.partitions.extend(other.partitions);
     combined.unrouted_partitions.extend(other.unrouted_partitions);
     combined.stalled_operations.extend(other.stalled_operations);
@@ -79,10 +81,6 @@ pub fn merged_regions(responses: Vec<Regions>) -> Regions {
         if other.applied > combined.applied {
             (combined.applied, combined.table_routes) = (other.applied, other.table_routes);
         }
-        combined.tables_digest = combined.tables_digest.or(other.tables_digest);
-        combined.votes_settled = combined.votes_settled.or(other.votes_settled);
-        combined.region_failure_policy =
-            combined.region_failure_policy.or(other.region_failure_policy);
         merge(
             &mut combined.regions,
             other.regions,
@@ -127,7 +125,7 @@ mod tests {
         let status = |region, epoch, health| ClusterStatus {
             cluster_id: Some("c".to_owned()),
             partitions: vec![PartitionStatus { epoch, ..Default::default() }],
-            health: Some(health),
+            health,
             ..view(1, region, vec![])
         };
         let combined = merged(vec![
@@ -137,7 +135,7 @@ mod tests {
             status("us", 3, vec![health("us", Degraded), health("ap", Healthy)]),
         ]);
         assert_eq!(Vec::from_iter(combined.partitions.iter().map(|one| one.epoch)), [1, 3]);
-        assert_eq!(combined.health.unwrap(), [health("us", Degraded), health("ap", Damaged)]);
+        assert_eq!(combined.health, [health("us", Degraded), health("ap", Damaged)]);
     }
 
     #[test]

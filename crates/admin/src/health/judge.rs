@@ -69,7 +69,7 @@ pub fn judge(observed: &Observations<'_>, mut report: Report) -> Report {
     let error = observed.assessment_error.as_deref();
     assessments::find(status, observed.assessments, error, &mut report);
     if observed.skipped_regions.is_empty() {
-        assessments::find_unknown(status, observed.assessments, &mut report);
+        assessments::find_unknown(observed.assessments, &mut report);
     }
     processes::find(status, &mut report);
     report.merge_effects();

@@ -1,8 +1,5 @@
 //! How well the partitions are replicated: leaders, live replicas and zones.
 //!
-//! Everything is derived from fields that every release reports. If a node does not report learners, they are counted
-//! as voters.
-//!
 //! Tested below.
 
 use super::report::{Cause, NextStep, Report, Runbook, format_table_names};
@@ -37,11 +34,8 @@ pub fn shares_a_zone(partition: &PartitionStatus, status: &ClusterStatus) -> boo
 /// A leader without a majority still reports itself as the leader. A sleeping partition elects a leader when it
 /// receives a request, and a loading partition does so when it has its items.
 pub fn lacks_leader(partition: &PartitionStatus) -> bool {
-    match partition.has_majority {
-        Some(false) => true,
-        Some(true) if partition.asleep || partition.loading => false,
-        Some(true) | None => partition.info.leader.is_none(),
-    }
+    let elects_later = partition.asleep || partition.loading;
+    !partition.has_majority || partition.info.leader.is_none() && !elects_later
 }
 
 #[derive(Debug, Serialize)]
@@ -347,7 +341,12 @@ mod tests {
             bytes: Some(9),
             ..Default::default()
         };
-        PartitionStatus { info, table: Some(table.to_owned()), ..Default::default() }
+        PartitionStatus {
+            info,
+            table: Some(table.to_owned()),
+            has_majority: true,
+            ..Default::default()
+        }
     }
 
     /// The nodes are numbered from 1, and each has one letter of `zones`.
@@ -438,12 +437,7 @@ mod tests {
     fn a_partition_without_its_majority_lacks_a_leader() {
         let lacks = |leader, asleep, has_majority| {
             let info = Partition { leader, ..Default::default() };
-            lacks_leader(&PartitionStatus {
-                info,
-                asleep,
-                has_majority: Some(has_majority),
-                ..Default::default()
-            })
+            lacks_leader(&PartitionStatus { info, asleep, has_majority, ..Default::default() })
         };
         assert!(!lacks(None, true, true));
         assert!(lacks(Some(1), true, false));

@@ -33,6 +33,7 @@ pub enum Runbook {
     RefusedAccessKeys,
     ReturningRegion,
     Routers,
+    Upgrade,
 }
 
 impl Runbook {
@@ -59,6 +60,7 @@ impl Runbook {
             Runbook::RefusedAccessKeys => "refused-access-keys",
             Runbook::ReturningRegion => "returning-region",
             Runbook::Routers => "router-problems",
+            Runbook::Upgrade => "upgrade",
         }
     }
 }

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The part of `/admin/router/status` that a router's metrics show. Unlike that route, the metrics need no credentials.
-/// Returns `None` for a release that lacks these metrics.
+/// Returns `None` if the page names no current region, like that of a node.
 pub fn status_from_metrics(page: &str) -> Option<RouterStatus> {
     let is_set = |metric: &str, name: &str| {
         series(page, metric)
@@ -43,7 +43,7 @@ pub fn status_from_metrics(page: &str) -> Option<RouterStatus> {
     let exhausted = series(page, "meridian_listener_exhausted").find(|sample| sample.value > 0.0);
     Some(RouterStatus {
         region: current,
-        group: Some(group),
+        group,
         regions,
         exhausted_resource: exhausted.and_then(|it| it.label("resource")).map(str::to_owned),
         ..RouterStatus::default()
@@ -57,11 +57,7 @@ fn find_splits<'r>(
 ) {
     let mut groups: BTreeMap<Vec<&str>, Vec<(&str, &str)>> = BTreeMap::new();
     for (url, router) in routers {
-        let order = match &router.group {
-            Some(group) => group.iter().map(String::as_str).collect(),
-            // Releases before 0.4.0 list their regions in order.
-            None => router.regions.iter().map(|region| region.name.as_str()).collect(),
-        };
+        let order = router.group.iter().map(String::as_str).collect();
         groups.entry(order).or_default().push((url, router.region.as_str()));
     }
     for (order, routers) in groups {
@@ -107,7 +103,7 @@ fn find_slow_paths(url: &str, router: &RouterStatus, report: &mut Report) {
 
 /// When and why a router last left a region, if it remembers that.
 fn describe_departure(router: &RouterStatus, region: &str) -> Option<String> {
-    let moves = router.moves.iter().flatten().filter(|step| step.from == region);
+    let moves = router.moves.iter().filter(|step| step.from == region);
     let last = moves.min_by_key(|step| step.age_ms)?;
     let reason = match last.reason.as_str() {
         "silent" => "its nodes did not answer in time".to_owned(),
@@ -158,7 +154,7 @@ impl RouterCheck {
 
     pub fn row(&self) -> RouterRow {
         let router = self.status.as_ref().ok();
-        let moves = router.into_iter().flat_map(|it| it.moves.iter().flatten());
+        let moves = router.into_iter().flat_map(|it| &it.moves);
         let last_move = moves.min_by_key(|step| step.age_ms).map(|step| {
             let seconds = step.age_ms / 1000;
             format!("from {} {seconds} s ago ({})", step.from, step.reason)
@@ -248,7 +244,7 @@ mod tests {
     fn router(region: &str, group: [&str; 2]) -> RouterStatus {
         RouterStatus {
             region: region.to_owned(),
-            group: Some(group.map(str::to_owned).to_vec()),
+            group: group.map(str::to_owned).to_vec(),
             ..Default::default()
         }
     }
@@ -297,13 +293,10 @@ mod tests {
         };
         assert_eq!(splits(router("eu", ["us", "eu"])), []);
         assert_eq!(splits(router("us", ["eu", "us"])), []);
-        let regions = vec![region("us", false), region("eu", false)];
-        let old = splits(RouterStatus { region: "us".into(), regions, ..Default::default() });
-        assert!(old[0].what.ends_with("they send http://a to eu, http://b to us"), "{old:?}");
-        assert!(
-            old[0].next.to_string().ends_with("failback us --router http://a --router http://b"),
-            "{old:?}"
-        );
+        let split = splits(router("us", ["us", "eu"]));
+        assert!(split[0].what.ends_with("they send http://a to eu, http://b to us"), "{split:?}");
+        let next = split[0].next.to_string();
+        assert!(next.ends_with("failback us --router http://a --router http://b"), "{next}");
     }
 
     #[test]
@@ -322,7 +315,7 @@ mod tests {
         };
         let router = RouterStatus {
             region: "eu".into(),
-            moves: Some(vec![moved]),
+            moves: vec![moved],
             regions: vec![region("us", true), region("eu", false), region("ap", true)],
             ..Default::default()
         };

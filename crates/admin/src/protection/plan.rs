@@ -12,7 +12,6 @@ use crate::types::{
 };
 use anyhow::{bail, ensure};
 use meridian_client::readable::list;
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::table_selector::{ENTRIES_MAX, SELECTOR_BYTES_MAX, matches};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,11 +29,9 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Fails if the request is invalid, names an unknown table or region, or exceeds the feature level.
+    /// Fails if the request is invalid, or names an unknown table or region.
     pub fn new(survey: &Survey, request: &Request) -> anyhow::Result<Plan> {
         request.check()?;
-        let level = survey.protections.values().map(|it| it.feature_level).max();
-        FeatureLevel(level.unwrap_or_default()).require(Feature::Protection)?;
         let wanted = wanted_regions(survey, &request.regions)?;
         let tables = select_tables(survey, &request.tables)?;
         let mut plan = Plan::default();

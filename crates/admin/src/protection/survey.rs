@@ -2,12 +2,11 @@
 
 use crate::calls;
 use crate::client::{AdminClient, CallError};
-use crate::error::ErrorCode;
 use crate::objectives;
 use crate::types::{
     CopyProtections, Objectives, ProtectionsQuery, Region, RegionProtections, RegionState,
 };
-use anyhow::{anyhow, bail};
+use anyhow::anyhow;
 use futures_util::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -114,7 +113,7 @@ async fn gather(nodes: &[AdminClient], query: &ProtectionsQuery) -> anyhow::Resu
             Err(error) => failure = failure.filter(CallError::is_denied).or(Some(error)),
         }
     }
-    survey.regions.retain(|it| it.endpoints.as_ref().is_none_or(|nodes| !nodes.is_empty()));
+    survey.regions.retain(|it| !it.endpoints.is_empty());
     survey.regions.sort_by_key(|it| it.number);
     let mut reads = Vec::new();
     for region in survey.nodes.keys() {
@@ -127,9 +126,6 @@ async fn gather(nodes: &[AdminClient], query: &ProtectionsQuery) -> anyhow::Resu
                 all_objectives.push(read.objectives);
                 survey.protections.insert(read.protections.region.clone(), read.protections);
             }
-            Err(CallError::Refused { code: ErrorCode::UnknownRoute, .. }) => bail!(
-                "this needs release 0.6.0 on every node: upgrade them, then run `meridian admin upgrade finalize`"
-            ),
             Err(error) => failure = Some(error),
         }
     }

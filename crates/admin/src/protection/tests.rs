@@ -153,8 +153,6 @@ fn wrong_requests_are_refused_with_the_remedy() {
     );
     region(&mut survey, "b").tables[0].id = 2;
     assert!(refusal(&survey, &request("all")).contains("different tables"));
-    survey.protections.values_mut().for_each(|it| it.feature_level = 4);
-    assert!(refusal(&survey, &request("all")).contains("upgrade finalize"));
 }
 
 fn zero_rpo(regions: &str) -> Request {

@@ -24,7 +24,6 @@ fn the_rpo_is_that_of_the_failover_target() {
     let mut case = Case::global("abc");
     assert_eq!(case.row("a").rpo_ms, Some(0));
     // `c` has every write.
-    case.copy("a").unconfirmed_changes = Some(0);
     case.copy("a").unconfirmed_changes_by.insert("b".to_owned(), 96);
     case.copy("b").lag_ms.insert("a".to_owned(), 20_000);
     assert_eq!(case.row("a").rpo_ms, Some(20_000));

@@ -60,7 +60,7 @@ pub async fn gather(cluster: &Cluster) -> anyhow::Result<Readiness> {
     gather_from(Sources::of(cluster)).await
 }
 
-/// Fails if no node provides its view, for example because their release precedes 0.5.0.
+/// Fails if no node provides its view.
 pub fn gather_from(sources: Sources) -> BoxFuture<'static, anyhow::Result<Readiness>> {
     Box::pin(async move { Ok(predict(&gather_for_prediction(sources).await?)) })
 }
@@ -75,7 +75,7 @@ pub fn gather_for_prediction(sources: Sources) -> BoxFuture<'static, anyhow::Res
     })
 }
 
-/// Every node has the records of all regions. A cluster with a node of 0.5.0 has none.
+/// Every node has the records of all regions.
 async fn ask_outages(clients: &[AdminClient]) -> Result<OutageRecords, CallError> {
     let call = calls::outage_records();
     let mut requests = Vec::new();
@@ -97,7 +97,6 @@ where
         asked.extend(requests.pop());
         match tokio::time::timeout(NEXT_NODE_DELAY, asked.next()).await {
             Ok(Some(Ok(outages))) => return Ok(outages),
-            Ok(Some(Err(error))) if is_unsupported(&error) => return Ok(OutageRecords::default()),
             Ok(Some(Err(error))) => failure = Some(error),
             Ok(None) => return failure.map_or(Ok(OutageRecords::default()), Err),
             Err(_) => {}
@@ -131,10 +130,6 @@ async fn ask_cluster(sources: &Sources) -> anyhow::Result<Evidence> {
     let mut evidence = evidence?;
     add_routers(&mut evidence, routers);
     Ok(evidence)
-}
-
-fn is_unsupported(error: &CallError) -> bool {
-    matches!(error, CallError::Refused { status: 404, .. })
 }
 
 async fn ask_node(client: &AdminClient) -> Result<NodeEvidence, CallError> {
@@ -172,12 +167,7 @@ async fn ask_nodes(clients: &[AdminClient]) -> anyhow::Result<Evidence> {
     if evidence.nodes.iter().any(|node| node.view.is_some()) {
         return Ok(evidence);
     }
-    Err(match errors.into_iter().max_by_key(|error| (error.is_denied(), is_unsupported(error))) {
-        Some(error) if is_unsupported(&error) => {
-            anyhow!(
-                "the nodes cannot report their readiness, because their release precedes 0.5.0; upgrade them"
-            )
-        }
+    Err(match errors.into_iter().max_by_key(CallError::is_denied) {
         Some(error) => error.into(),
         None => anyhow!("no node is ready; see `meridian status`"),
     })
@@ -226,14 +216,12 @@ fn add_region(evidence: &mut Evidence, stored: &mut Vec<Objectives>, response: R
     let region = &node.region;
     match objectives {
         Ok(objectives) => stored.push(objectives),
-        Err(error) if is_unsupported(&error) => {}
         Err(error) => {
             evidence.problems.push(format!("cannot read the objectives in {region}: {error}"));
         }
     }
     match measurements {
         Ok(all) => evidence.measurements.extend(all.measurements),
-        Err(error) if is_unsupported(&error) => {}
         Err(error) => {
             evidence.concerns.push(format!("cannot read the measured RTOs in {region}: {error}"));
         }
@@ -255,8 +243,7 @@ fn add_routers(evidence: &mut Evidence, routers: Vec<RouterCheck>) {
             Ok(status) => {
                 if status.failover_order.is_none() {
                     evidence.concerns.push(format!(
-                        "the router at {url} was checked only in part, because it requires the cluster secret or its \
-                         release precedes 0.5.0"
+                        "the router at {url} was checked only in part, because it requires the cluster secret"
                     ));
                 }
                 evidence.routers.push((url, status));

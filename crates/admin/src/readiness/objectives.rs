@@ -64,7 +64,8 @@ pub(super) fn writes_at_risk<'e>(
     let worst = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
     for target in targets {
         let lag_ms = table.lag_ms(lost, target);
-        let changes = unconfirmed_changes(table, lost, target);
+        let changes =
+            table.copy_in(lost).and_then(|copy| copy.unconfirmed_changes_by.get(*target).copied());
         let is_current = failover::is_current(lag_ms);
         // A target that receives nothing is behind even if the table is idle, because it would lack the next write.
         let span_ms = if is_current && changes == Some(0) { Some(0) } else { lag_ms };
@@ -79,13 +80,6 @@ pub(super) fn writes_at_risk<'e>(
         }
     }
     risk
-}
-
-fn unconfirmed_changes(table: &Table<'_>, origin: &str, target: &str) -> Option<u64> {
-    let copy = table.copy_in(origin)?;
-    // A node of 0.5.0 reports only the changes that no region has acknowledged.
-    let by_only_peer = if table.replicas().len() == 2 { copy.unconfirmed_changes } else { None };
-    copy.unconfirmed_changes_by.get(target).copied().or(by_only_peer)
 }
 
 /// Whether the table's present copy in the lost region existed during the run, or `None` if that is unknown.

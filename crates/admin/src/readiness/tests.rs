@@ -206,10 +206,8 @@ fn an_incomplete_replica_serves_only_through_a_complete_one() {
     let promote = "meridian admin region fail a && meridian admin table promote t";
     backfilling("ab").expect("a", NeedsOperator, "b", promote);
     assert!(backfilling("ab").row("a").is_only_copy);
-    let mut case = backfilling("abc");
+    let case = backfilling("abc");
     case.expect("a", FailsOver, "c", "");
-    case.shared.has_takeovers = false;
-    case.expect("a", Unavailable, "", "");
 }
 
 /// The table is in `a` and `b`, and `a` is Evacuated and current. The router does not list `c`.
@@ -238,9 +236,8 @@ fn a_current_evacuated_region_replaces_the_last_serving_one() {
 }
 
 #[test]
-fn a_standby_is_reactivated_from_feature_level_3_if_every_node_can_do_that() {
+fn a_standby_is_reactivated_if_every_node_can_do_that() {
     let mut case = evacuated().automatic();
-    case.shared.has_takeovers = false;
     case.expect("b", FailsOver, "a", "");
     case.node("c").reactivates_standbys = false;
     case.expect("b", NeedsOperator, "a", "meridian admin region fail b");

@@ -1,6 +1,6 @@
 //! The names of states in responses. Scripts depend on these exact words.
 //!
-//! Tested by `samples.rs`, and pinned by the OpenAPI description.
+//! Pinned by the OpenAPI description.
 
 use super::OperationState;
 use crate::open_enum::open_enum;

@@ -136,7 +136,7 @@ impl Check<'_> {
 
     fn permission(&self, mut permission: RequiredPermission) -> Result<(), ApiError> {
         let context = std::mem::take(&mut permission.context);
-        // A policy stored by an earlier release may use unsupported elements. It is ignored, as it was then.
+        // A policy that was stored without validation may use unsupported elements. It has never had an effect.
         let policy = permission.stored_policy().and_then(|stored| stored.parse().ok());
         let action = permission.action;
         let resource = &permission.resource;

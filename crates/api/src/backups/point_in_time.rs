@@ -90,7 +90,7 @@ pub enum NamedTable {
 pub struct EarlierBackup {
     pub address: BackupAddress,
     pub record: BackupRecord,
-    /// False for a backup from below feature level 5, whose creation time may be recorded slightly late.
+    /// False for a backup whose description has no facts, and whose creation time may be recorded slightly late.
     pub is_label_exact: bool,
 }
 

@@ -1,31 +1,23 @@
-//! Strong tables in the API: `MultiRegionConsistency` and `GlobalTableWitnessUpdates` of UpdateTable, and the
-//! features that such a table lacks.
+//! Strong tables in the API: `MultiRegionConsistency` and `GlobalTableWitnessUpdates` of UpdateTable.
 //!
-//! Tested by `regions/strong.txt`. The texts are DynamoDB's, except those about emptiness and features.
+//! Tested by `regions/strong.txt`. The texts are DynamoDB's.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
-use meridian_control::feature_level::Feature;
 use meridian_control::global::Refusal;
 use meridian_control::region::TableRecord;
 use meridian_control::strong::{REGIONS, STRONG_TABLES_MAX};
 use meridian_control::table::GlobalSnapshot;
-use meridian_partition::PageRequest;
 use meridian_wire::{ApiError, Fields};
 
-use crate::backend::{Backend, ChangeError, Consistency, ReplicaChange};
+use crate::backend::{Backend, ChangeError, ReplicaChange};
 use crate::errors::{
     RequestError, invalid_parameter_error, resource_in_use_error, table_change_error,
     validation_error,
 };
 use crate::global_tables::replica_updates::{self, ReplicaSettings, ReplicaUpdates};
 use crate::request::context::RequestContext;
-use meridian_routing::fencing::Tokens;
-
-const FINALIZE_ADVICE: &str =
-    "To lift this limit, upgrade every node, then run `meridian admin upgrade finalize`.";
 
 /// The multi-region consistency and witness changes of a request.
 pub struct ModeUpdate {
@@ -92,7 +84,6 @@ impl ModeUpdate {
         table: &Arc<TableRecord>,
         changes: Vec<ReplicaChange>,
         new_replicas: BTreeMap<String, ReplicaSettings>,
-        fencing_tokens: Option<&Tokens>,
     ) -> Result<Arc<TableRecord>, RequestError> {
         let witness = self.witness.as_ref().map(ReplicaChange::region);
         if let Some(global) = table.global.as_ref().filter(|global| global.strong.is_some()) {
@@ -124,7 +115,6 @@ impl ModeUpdate {
             changes.iter().map(|replica| replica.region().to_owned()).collect();
         check_regions(backend, context, table, &replicas, witness)?;
         replica_updates::check_members(&changes, table, backend, context)?;
-        check_convertible(backend, table, fencing_tokens).await?;
         let conversion = async {
             let converted =
                 backend.make_strong(&table.name, replicas, witness.map(str::to_owned)).await;
@@ -177,44 +167,6 @@ fn check_regions(
     )))
 }
 
-/// Below `Feature::OrdinaryStrongTables`, refuses a table that has items, time to live or local indexes. An item that
-/// is written after this check is kept, so the check need not be atomic with the conversion.
-async fn check_convertible(
-    backend: &dyn Backend,
-    table: &Arc<TableRecord>,
-    fencing_tokens: Option<&Tokens>,
-) -> Result<(), RequestError> {
-    if backend.feature_level().allows(Feature::OrdinaryStrongTables) {
-        return Ok(());
-    }
-    if table.definition.ttl.is_some() {
-        return Err(unfinalized_feature_error("Time to live is", table).into());
-    }
-    if !table.definition.local_indexes.is_empty() {
-        return Err(unfinalized_feature_error("Local secondary indexes are", table).into());
-    }
-    let first = PageRequest {
-        start: Bound::Unbounded,
-        end: Bound::Unbounded,
-        reverse: false,
-        limit: Some(1),
-        bytes_max: 1,
-        filter: None,
-        count_only: true,
-        index: None,
-        vectors: Default::default(),
-    };
-    let page = backend.page(table, None, first, Consistency::Strong, fencing_tokens).await?;
-    if page.scanned > 0 {
-        return Err(validation_error(format!(
-            "Table {} must be empty to become a global table with MultiRegionConsistency set to STRONG. \
-             {FINALIZE_ADVICE}",
-            table.name
-        )).into());
-    }
-    Ok(())
-}
-
 fn conversion_error(error: ChangeError, table: &str) -> ApiError {
     let unready = |which: &str| {
         resource_in_use_error(&format!(
@@ -222,9 +174,6 @@ fn conversion_error(error: ChangeError, table: &str) -> ApiError {
         ))
     };
     match error {
-        ChangeError::Global(refusal @ Refusal::NotFinalized) => {
-            validation_error(format!("MultiRegionConsistency cannot be STRONG, because {refusal}."))
-        }
         ChangeError::Global(Refusal::LimitExceeded) => ApiError::LimitExceeded(format!(
             "Subscriber limit exceeded: There is a limit of {STRONG_TABLES_MAX} tables with \
              MultiRegionConsistency set to STRONG"
@@ -273,19 +222,4 @@ fn single_deletion_error() -> ApiError {
 
 pub fn check_delete(table: &TableRecord) -> Result<(), ApiError> {
     table.strong().map_or(Ok(()), |_| Err(single_deletion_error()))
-}
-
-fn unfinalized_feature_error(feature_is: &str, table: &TableRecord) -> ApiError {
-    validation_error(format!(
-        "{feature_is} not supported for global tables with MultiRegionConsistency set to STRONG. Table: {}. \
-         {FINALIZE_ADVICE}",
-        table.name
-    ))
-}
-
-pub fn check_time_to_live(backend: &dyn Backend, table: &TableRecord) -> Result<(), ApiError> {
-    if table.strong().is_none() || backend.feature_level().allows(Feature::OrdinaryStrongTables) {
-        return Ok(());
-    }
-    Err(unfinalized_feature_error("Time to live is", table))
 }

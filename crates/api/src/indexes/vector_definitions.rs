@@ -8,8 +8,7 @@ use meridian_control::table::{
 use meridian_model::{DistanceFunction, GlobalIndex, KeyAttribute, KeyAttributes, VectorSpec};
 use meridian_wire::{ApiError, Fields, Node};
 
-use crate::backend::Backend;
-use crate::errors::{invalid_parameter_error, validation_error};
+use crate::errors::invalid_parameter_error;
 use crate::indexes::index_definitions::{self, take_projection};
 use crate::tables::key_schema;
 
@@ -95,11 +94,8 @@ fn search_schema(
     Ok((KeyAttributes { partition, sort: Vec::new() }, all))
 }
 
-/// Checks the vector indexes of a new or changed table against the rest of its definition, and the feature level.
-pub fn check(backend: &dyn Backend, definition: &TableDefinition) -> Result<(), ApiError> {
-    definition
-        .check_level(backend.feature_level())
-        .map_err(|error| validation_error(error.to_string()))?;
+/// Checks the vector indexes of a new or changed table against the rest of its definition.
+pub fn check(definition: &TableDefinition) -> Result<(), ApiError> {
     if definition.vector_indexes().count() > INDEXES_MAX {
         return Err(invalid_parameter_error(format!(
             "VectorIndex count exceeds the per-table limit of {INDEXES_MAX}"

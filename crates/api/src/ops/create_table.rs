@@ -30,8 +30,8 @@ pub async fn run(
 ) -> Result<Vec<u8>, ApiError> {
     let name = table_lookup::take_name(&mut fields);
     let mut definition = take_definition(&mut fields)?;
-    vector_definitions::check(backend, &definition)?;
-    let local_settings = take_local_settings(backend, &mut fields)?;
+    vector_definitions::check(&definition)?;
+    let local_settings = take_local_settings(&mut fields)?;
     let existing = backend.table(&name);
     if let Some(existing) = existing.filter(|existing| existing.status == TableStatus::Creating) {
         return Err(match existing.restore {
@@ -146,17 +146,14 @@ fn check_keys(
 }
 
 /// Takes the region-local settings: the tags and the resource policy.
-fn take_local_settings(
-    backend: &dyn Backend,
-    fields: &mut Fields,
-) -> Result<Vec<LocalChange>, ApiError> {
+fn take_local_settings(fields: &mut Fields) -> Result<Vec<LocalChange>, ApiError> {
     let mut local_settings = Vec::new();
     let tags = tags::take(fields)?;
     if !tags.is_empty() {
         local_settings.push(LocalChange::Tag(tags));
     }
     if let Some(text) = fields.take_text("ResourcePolicy") {
-        let text = resource_policy::validate_document(&text, false, backend.feature_level())?;
+        let text = resource_policy::validate_document(&text, false)?;
         local_settings.push(LocalChange::SetPolicy { text, expected: ExpectedPolicy::Any });
     }
     Ok(local_settings)

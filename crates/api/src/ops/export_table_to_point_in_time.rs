@@ -10,7 +10,6 @@
 //!
 //! Tested below and by `exports.txt` and `exports_filtered.txt`.
 
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     ExportFormat, ExportRecord, ExportRequest, ExportScope, TOKEN_KEPT_MS, TableRecord,
 };
@@ -25,7 +24,6 @@ use crate::import_export::filter::ExportFilter;
 use crate::import_export::jobs::{read_table_arn, take_encryption, take_location, take_token};
 use crate::import_export::{echo, exports};
 use crate::request::context::RequestContext;
-use crate::request::features;
 
 /// The minimum and maximum period of an incremental export (AWS: 15 minutes, 24 hours).
 const WINDOW_MS_MIN: u64 = 15 * 60 * 1000;
@@ -42,8 +40,8 @@ pub async fn run(
     let arn = fields.take_text("TableArn").unwrap_or_default();
     let now_ms = backend.now_ms();
     let scope = take_scope(&mut fields)?;
-    let (filter, filter_json) = take_filter(backend, &mut fields)?.unzip();
-    let mut request = request(backend, &mut fields, scope, filter_json)?;
+    let (filter, filter_json) = take_filter(&mut fields)?.unzip();
+    let mut request = request(&mut fields, scope, filter_json)?;
     let name = read_table_arn(&arn)?;
     let not_found = || ApiError::TableNotFound(format!("Table not found: {arn}"));
     let table = point_in_time::find_table(backend, name).ok_or_else(not_found)?;
@@ -83,12 +81,8 @@ fn with_default_end(scope: ExportScope, existing: Option<ExportScope>, now_ms: u
 }
 
 /// Takes `FilterSpecification`, and returns it both compiled and as it is stored.
-fn take_filter(
-    backend: &dyn Backend,
-    fields: &mut Fields,
-) -> Result<Option<(ExportFilter, String)>, ApiError> {
+fn take_filter(fields: &mut Fields) -> Result<Option<(ExportFilter, String)>, ApiError> {
     let Some(specification) = fields.take_fields("FilterSpecification") else { return Ok(None) };
-    features::require(backend, Feature::FilteredExports)?;
     let filter = ExportFilter::parse(specification.clone())?;
     let json = echo::to_json(&specification);
     if json.len() > FILTER_BYTES_MAX {
@@ -100,14 +94,12 @@ fn take_filter(
 }
 
 fn request(
-    backend: &dyn Backend,
     fields: &mut Fields,
     scope: ExportScope,
     filter: Option<String>,
 ) -> Result<ExportRequest, ApiError> {
     let token = take_token(fields)?;
     let format = if fields.take_text("ExportFormat").as_deref() == Some("ION") {
-        features::require(backend, Feature::Ion)?;
         ExportFormat::Ion
     } else {
         ExportFormat::DynamoDbJson

@@ -5,7 +5,6 @@
 //!
 //! Tested by `imports.txt` and `cluster_tests/backup/jobs.rs`.
 
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ImportFormat, ImportRequest};
 use meridian_interchange::check_header;
 use meridian_wire::{ApiError, Fields, Node, Operation};
@@ -17,7 +16,6 @@ use crate::import_export::jobs::{pattern_mismatch_error, take_location, take_tok
 use crate::import_export::{echo, imports};
 use crate::indexes::vector_definitions;
 use crate::request::context::RequestContext;
-use crate::request::features;
 use crate::tables::{named_keys, quotas, table_lookup};
 
 /// The valid CSV delimiters, as they appear in DynamoDB's error message.
@@ -35,9 +33,6 @@ pub async fn run(
     let mut source = source.expect("S3BucketSource is required by the constraints");
     let from = take_location(&mut source, "S3KeyPrefix", "s3BucketSource.s3Bucket")?;
     let format = format(&mut fields)?;
-    if format == ImportFormat::Ion {
-        features::require(backend, Feature::Ion)?;
-    }
     let compression = imports::take_compression(&mut fields);
     let specified = fields.take_fields("TableCreationParameters");
     let specified = specified.expect("TableCreationParameters is required by the constraints");
@@ -45,7 +40,7 @@ pub async fn run(
     let mut specified = specified.moved_to(Operation::CreateTable);
     let table_name = table_lookup::take_name(&mut specified);
     let mut definition = Box::new(create_table::take_definition(&mut specified)?);
-    vector_definitions::check(backend, &definition)?;
+    vector_definitions::check(&definition)?;
     quotas::check_new(&definition, &context.region)?;
     named_keys::resolve_for_new_table(backend, &context.region, &mut definition)?;
     let request = ImportRequest {

@@ -6,10 +6,8 @@
 
 use crate::backend::{Backend, ChangeError};
 use crate::errors::{self, invalid_parameter_error, table_not_found_error, validation_error};
-use crate::request::features;
 use crate::streams::records::precision_name;
 use crate::tables::table_lookup;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     KinesisChange, KinesisDestination, KinesisStatus, Precision, Refusal, TableRecord,
 };
@@ -114,7 +112,6 @@ impl Request {
         mut fields: Fields,
         configuration: &'static str,
     ) -> Result<Request, ApiError> {
-        features::require(backend, Feature::Delivery)?;
         // Refresh the catalog, because the client may have seen a newer status at another node.
         backend.catch_up().await.map_err(errors::backend_error)?;
         let name = fields.take_fields(configuration).and_then(|mut it| it.take_text(PRECISION));

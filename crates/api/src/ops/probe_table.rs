@@ -1,11 +1,10 @@
 //! ProbeTable, which only Meridian has: tests whether a table accepts writes, without changing it.
 
-use meridian_control::feature_level::Feature;
 use meridian_wire::Fields;
 use meridian_wire::json::Object;
 
 use crate::backend::Backend;
-use crate::errors::{RequestError, validation_error};
+use crate::errors::RequestError;
 use crate::tables::table_lookup;
 use meridian_routing::fencing::Tokens;
 
@@ -14,8 +13,6 @@ pub async fn run(
     mut fields: Fields,
     fencing_tokens: Option<&Tokens>,
 ) -> Result<Vec<u8>, RequestError> {
-    let allowed = backend.feature_level().require(Feature::TableProbes);
-    allowed.map_err(|error| validation_error(error.to_string()))?;
     let table = table_lookup::serving_table(
         backend,
         &table_lookup::take_name_or_arn(&mut fields),

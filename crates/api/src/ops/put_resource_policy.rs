@@ -22,7 +22,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
     };
     let is_of_stream = arn.contains("/stream/");
     let text = fields.take_text("Policy").unwrap_or_default();
-    let text = resource_policy::validate_document(&text, is_of_stream, backend.feature_level())?;
+    let text = resource_policy::validate_document(&text, is_of_stream)?;
     let expected = resource_policy::take_expected_revision(&mut fields, true)?;
     let resource = resources::take(backend, &mut fields, ResourceAspect::Policy)?;
     let known = revision_if_unchanged(backend, &resource, &text, &expected).await?;

@@ -33,7 +33,7 @@ pub async fn run(
     }
     let source = backup.definition.in_region(&context.region);
     let mut definition = Overrides::take(&mut fields)?.applied_to(&source)?;
-    vector_definitions::check(backend, &definition)?;
+    vector_definitions::check(&definition)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(target_exists_error(&target, Some(&table)));

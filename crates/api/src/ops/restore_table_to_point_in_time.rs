@@ -45,7 +45,7 @@ pub async fn run(
     let source = find_source(backend, context, &mut fields, &requested).await?;
     let at_ms = resolve_time(&source, backend, &requested).await?;
     let mut definition = Overrides::take(&mut fields)?.applied_to(&source.definition(context))?;
-    vector_definitions::check(backend, &definition)?;
+    vector_definitions::check(&definition)?;
     let target = fields.take_text("TargetTableName").unwrap_or_default();
     if let Some(table) = backend.table(&target) {
         return Err(target_exists_error(&target, Some(&table)));

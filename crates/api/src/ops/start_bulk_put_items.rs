@@ -4,7 +4,6 @@
 //!
 //! Tested by `bulk_put.txt` and `cluster_tests/backup/bulk_puts`.
 
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     BULK_PUTS_MAX, BulkCaller, BulkOutput, BulkRequest, ImportFormat, Refusal,
 };
@@ -16,7 +15,6 @@ use crate::errors::{self, resource_in_use_error, validation_error};
 use crate::import_export::jobs::{take_encryption, take_location, take_token};
 use crate::import_export::{bulk_puts, imports};
 use crate::request::context::RequestContext;
-use crate::request::features;
 use crate::tables::table_lookup;
 
 pub async fn run(
@@ -25,7 +23,6 @@ pub async fn run(
     sender: Option<&Sender>,
     fields: Fields,
 ) -> Result<Vec<u8>, ApiError> {
-    features::require(backend, Feature::BulkPut)?;
     let request = parse_request(fields)?;
     let caller = sender.map(|sender| BulkCaller {
         access_key: sender.access_key.clone(),

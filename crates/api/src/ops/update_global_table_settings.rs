@@ -65,7 +65,7 @@ pub async fn run(
     if table.status != TableStatus::Active {
         return Err(table_status_error(table.status, &name));
     }
-    vector_definitions::check(backend, &changed.applied_to(&table.definition))?;
+    vector_definitions::check(&changed.applied_to(&table.definition))?;
     let changed = backend.update_table(&name, changed).await;
     let table = changed.map_err(|error| table_change_error(error, &name))?;
     Ok(version_2017::encode_settings(context, &table, &global))

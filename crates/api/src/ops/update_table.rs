@@ -27,7 +27,6 @@ use crate::tables::settings::{Owner, StreamSetting, TableOperation};
 use crate::tables::{
     change_limits, describe, in_use, key_schema, named_keys, quotas, settings, table_lookup,
 };
-use meridian_routing::fencing::Tokens;
 
 const UNSUPPORTED: [&str; 2] =
     ["GlobalTableSettingsReplicationMode", "DisassociationProtectionEnabled"];
@@ -36,7 +35,6 @@ pub async fn run(
     backend: &dyn Backend,
     context: &RequestContext,
     mut fields: Fields,
-    fencing_tokens: Option<&Tokens>,
 ) -> Result<Vec<u8>, RequestError> {
     unsupported::reject_parameters(&fields, &UNSUPPORTED)?;
     let name = table_lookup::take_name(&mut fields);
@@ -69,7 +67,7 @@ pub async fn run(
             }
             let local = existing.in_region(&context.region);
             let mut settings = requested.settings(&local, context, backend.now_ms())?;
-            vector_definitions::check(backend, &settings.applied_to(&local.definition))?;
+            vector_definitions::check(&settings.applied_to(&local.definition))?;
             if let Setting::Set(requested) = &mut settings.encryption {
                 named_keys::resolve_replacement(backend, &context.region, &mut requested.key)?;
             }
@@ -80,8 +78,7 @@ pub async fn run(
                 .map_err(|error| table_change_error(error, &name))?
         }
         ReplicaUpdates::Members(changes, new_replicas) => {
-            mode.change_members(backend, context, &existing, changes, new_replicas, fencing_tokens)
-                .await?
+            mode.change_members(backend, context, &existing, changes, new_replicas).await?
         }
         ReplicaUpdates::Overrides(overrides) => {
             let settings = replica_updates::override_settings(overrides, &existing, context)?;

@@ -15,7 +15,6 @@ use crate::backend::Backend;
 use crate::errors::{
     resource_in_use_error, table_change_error, table_not_found_error, validation_error,
 };
-use crate::global_tables::strong;
 use crate::tables::table_lookup;
 
 /// How long after a change time to live cannot be enabled.
@@ -45,10 +44,7 @@ pub async fn run(backend: &dyn Backend, mut fields: Fields) -> Result<Vec<u8>, A
         }
         (Some(_), true) => return Err(validation_error("TimeToLive is already enabled")),
         (Some(_), false) => Setting::Unset,
-        (None, true) => {
-            strong::check_time_to_live(backend, &table)?;
-            Setting::Set(attribute.clone())
-        }
+        (None, true) => Setting::Set(attribute.clone()),
     };
     let since = table.ttl_ms.map(|changed| backend.now_ms().saturating_sub(changed));
     if enabled && since.is_some_and(|since| since < CHANGE_INTERVAL_MS) {

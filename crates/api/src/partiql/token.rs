@@ -23,10 +23,9 @@ use crate::errors::validation_error;
 use crate::indexes::index_source::Source;
 use crate::items::reads;
 
-/// The token version of a plan whose ranges are the same as in release 0.1.0.
+/// The token version of a plan that reads ranges.
 const VERSION: u8 = 1;
-/// The token version of a plan that reads listed keys separately, where release 0.1.0 reads one
-/// range. That release rejects such a token.
+/// The token version of a plan that reads listed keys separately.
 const VERSION_OF_KEYS: u8 = 2;
 
 fn version(pages: &Pages) -> u8 {

@@ -1,5 +1,4 @@
-//! Resource policies: their validation, their canonical form, and the feature level that they require.
+//! Resource policies: their validation and their canonical form.
 
 pub(crate) mod policy_form;
-pub mod policy_level;
 pub(crate) mod resource_policy;

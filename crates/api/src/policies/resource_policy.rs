@@ -6,14 +6,12 @@
 use std::collections::BTreeSet;
 
 use meridian_access::{DOCUMENT_BYTES_MAX, Policy};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{ExpectedPolicy, Refusal};
 use meridian_wire::{ApiError, Fields};
 use serde_json::Value;
 
 use crate::backend::ChangeError;
 use crate::errors::{invalid_parameter_error, validation_error};
-use crate::policies::policy_level;
 use crate::tables::resources::{Resource, ResourceAspect};
 
 /// The minimum length of a principal id, which is that of an account id (AWS: policy elements).
@@ -66,13 +64,9 @@ const TABLE_ACTIONS: [&str; 39] = [
 /// The actions allowed only in a stream policy.
 const STREAM_ACTIONS: [&str; 3] = ["DescribeStream", "GetRecords", "GetShardIterator"];
 
-/// Validates a table or stream policy. It must be a JSON object of at most 20 KB, with statements that DynamoDB accepts
-/// and the feature level allows. Returns the stored form, which has no whitespace outside strings.
-pub fn validate_document(
-    text: &str,
-    is_of_stream: bool,
-    level: FeatureLevel,
-) -> Result<String, ApiError> {
+/// Validates a table or stream policy. It must be a JSON object of at most 20 KB, with statements that DynamoDB accepts.
+/// Returns the stored form, which has no whitespace outside strings.
+pub fn validate_document(text: &str, is_of_stream: bool) -> Result<String, ApiError> {
     if text.len() > DOCUMENT_BYTES_MAX {
         return Err(invalid_parameter_error(format!(
             "Maximum policy size of {DOCUMENT_BYTES_MAX} bytes exceeded"
@@ -107,10 +101,7 @@ pub fn validate_document(
              policy to ensure least-privilege form of access",
         ));
     }
-    let policy =
-        Policy::of_resource(text).map_err(|error| invalid_document_error(&error.to_string()))?;
-    policy_level::check(&policy, level)
-        .map_err(|error| invalid_document_error(&error.to_string()))?;
+    Policy::of_resource(text).map_err(|error| invalid_document_error(&error.to_string()))?;
     Ok(kept)
 }
 

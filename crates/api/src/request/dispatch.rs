@@ -246,7 +246,7 @@ async fn run(
             return ops::update_item::run(backend, fields, fencing_tokens).await;
         }
         Operation::UpdateTable => {
-            return ops::update_table::run(backend, context, fields, fencing_tokens).await;
+            return ops::update_table::run(backend, context, fields).await;
         }
         Operation::UpdateTableReplicaAutoScaling => {
             ops::update_table_replica_auto_scaling::run(backend, context, fields).await

@@ -2,7 +2,6 @@
 
 pub(crate) mod context;
 pub(crate) mod dispatch;
-pub mod features;
 pub(crate) mod long_work;
 pub(crate) mod subjects;
 pub(crate) mod unsupported;

@@ -221,7 +221,7 @@ mod tests {
         assert_eq!(
             of(0, 9),
             "100000000000000000009000000000000007",
-            "as earlier releases issued it"
+            "clients have stored numbers of this form"
         );
         assert!(of(0, 9) < of(0, 10) && of(0, POSITIONS - 1) < of(1, 0));
         for wrong in ["", "1", "1x", &of(0, 9).replacen('1', "3", 1), &of(0, 9)[1..]] {

@@ -56,7 +56,7 @@ fn a_table_reports_its_restore_progress() {
         failures: BTreeMap::new(),
         done_ms: None,
         failed_voters: Default::default(),
-        is_bulk: false,
+        is_bulk: true,
     });
     let size = TableSize { at_ms: table.created_ms + 10_000, ..TableSize::default() };
     let context = RequestContext {

@@ -13,7 +13,7 @@ use meridian_base::{PartitionId, Position, TableId};
 use meridian_model::KeyRange;
 use std::collections::BTreeMap;
 
-/// The format of the meta object of a table with a split partition. Releases that predate splits reject it.
+/// The format of the meta object of a table with a split partition. Other tables use format 1.
 const SPLIT_FORMAT: u8 = 2;
 
 /// How far a partition is archived. Every change committed at or before `commit_ms` is at or before `position`, and

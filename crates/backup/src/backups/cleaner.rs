@@ -169,8 +169,13 @@ async fn remove(archive: &Archive, backup: &BackupRecord) -> Result<(), String> 
     {
         objects.delete_backup().await.map_err(|error| error.to_string())?;
     }
-    if backup.kind == BackupKind::System || backup.is_manifest() {
+    if backup.kind == BackupKind::System {
         collect_table(archive, backup.table, Scope::AllPartitions).await?;
+    } else if backup.is_manifest() {
+        // The expiry of a new backup must not delete an old history of its table that the cluster keeps.
+        let is_held = archive.node.control.global_state().keeps_old_backups();
+        let scope = if is_held { Scope::Archived } else { Scope::AllPartitions };
+        collect_table(archive, backup.table, scope).await?;
     }
     Ok(())
 }

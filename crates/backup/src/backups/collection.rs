@@ -90,6 +90,32 @@ pub(super) enum Scope {
     AllPartitions,
     /// Leaves the current history to its archivers.
     Unarchived,
+    /// Collects only in the current history, while the cluster keeps its old backups after an upgrade.
+    Archived,
+}
+
+/// What a collection would delete of the histories that no archiver maintains.
+pub(super) enum Unneeded {
+    Nothing,
+    BeforeRecoveryPeriod,
+    WholeHistory,
+}
+
+/// Surveys a table as a collection with [`Scope::Unarchived`] does, and changes nothing.
+pub(super) async fn find_unneeded(
+    objects: &Objects,
+    users: &HistoryUsers,
+) -> Result<Unneeded, ObjectError> {
+    let contents = Contents::list(objects, users).await?;
+    let found = survey(objects, users, Scope::Unarchived, &contents).await?.unwrap_or_default();
+    let has_retained = found.expiry.is_some_and(|expiry| !expiry.retained.is_empty());
+    Ok(if found.ended.is_empty() && !has_retained {
+        Unneeded::Nothing
+    } else if found.is_last {
+        Unneeded::WholeHistory
+    } else {
+        Unneeded::BeforeRecoveryPeriod
+    })
 }
 
 /// Deletes the history of a table whose region no longer exists, except for what the manifests in the store need.
@@ -195,13 +221,16 @@ impl Survey {
     }
 }
 
-/// Reads the store, and changes nothing. Returns `None` if all partitions are left to their archivers.
+/// Reads the store, and changes nothing. Returns `None` if the scope leaves nothing to collect.
 async fn survey(
     objects: &Objects,
     users: &HistoryUsers,
     scope: Scope,
     contents: &Contents,
 ) -> Result<Option<Survey>, ObjectError> {
+    if scope == Scope::Archived && users.recovery.is_none() {
+        return Ok(None);
+    }
     let stored = &contents.partitions;
     let is_needed = users.deleted_ms.is_some() || !users.reads.is_empty();
     // A history without a meta object is a remnant: a tail may have been copied from the bundles just after an earlier
@@ -220,7 +249,10 @@ async fn survey(
     let related = BTreeSet::from_iter(related.chain(users.archived.iter().copied()));
     let is_current =
         |id: &PartitionId| users.recovery.is_some() && (lineage.is_none() || related.contains(id));
-    let (current, former): (Vec<_>, Vec<_>) = stored.iter().copied().partition(is_current);
+    let (current, mut former): (Vec<_>, Vec<_>) = stored.iter().copied().partition(is_current);
+    if scope == Scope::Archived {
+        former.clear();
+    }
     if scope == Scope::Unarchived && users.recovery.is_some() && former.is_empty() {
         return Ok(None);
     }
@@ -262,7 +294,7 @@ async fn survey(
     let map_ms = users
         .recovery
         .map_or(former_ms, |it| keep_from_ms(earliest_offered_ms(it, users.now_ms), &users.reads));
-    if scope == Scope::AllPartitions {
+    if scope != Scope::Unarchived {
         retained.extend(current.iter().map(|id| (*id, map_ms)));
     }
     let is_last = is_past_retention && users.recovery.is_none();

@@ -1,15 +1,16 @@
-//! Expires the histories that no archiver maintains, once a day, on the leader of the region group.
+//! Expires the histories that no archiver maintains, once a day, on the leader of the region group. Nothing
+//! expires while the cluster keeps its old backups after an upgrade.
 //!
 //! Tested by `cluster_tests/backup/manifests.rs` and the simulation's property `retention`.
 
-use super::collection::{HistoryUsers, Scope, collect};
+use super::collection::{HistoryUsers, Scope, Unneeded, collect, find_unneeded};
 use crate::archive::Archive;
 use crate::archiving::maintenance::DAY_MS;
-use crate::objects::ObjectError;
+use crate::objects::{ObjectError, Objects};
 use async_trait::async_trait;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::{BackupId, TableId};
-use meridian_control::feature_level::Feature;
+use meridian_control::region::RegionState;
 use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::RegionTask;
 use std::sync::Arc;
@@ -67,6 +68,42 @@ impl Expirer {
     }
 }
 
+/// Describes what a pass would expire, one line for each table. Deletes nothing.
+pub(crate) async fn preview(
+    archive: &Archive,
+    state: &RegionState,
+) -> Result<Vec<String>, ObjectError> {
+    let Some(owner) = archive.own_archive() else { return Ok(Vec::new()) };
+    let now_ms = archive.node.options.clock.now_ms();
+    let mut lines = Vec::new();
+    for subject in archive.archived_subjects(&owner).await? {
+        let Subject::Table(table) = subject else { continue };
+        if subject == Subject::REGION {
+            continue;
+        }
+        let Some(objects) = archive.objects_of(subject) else { continue };
+        let users = HistoryUsers::of(state, table, now_ms);
+        let extent = match find_unneeded(&objects, &users).await? {
+            Unneeded::Nothing => continue,
+            Unneeded::WholeHistory => "the whole history",
+            Unneeded::BeforeRecoveryPeriod => {
+                "anything older than the recovery period in the history"
+            }
+        };
+        let name = archived_table_name(&objects, table).await;
+        lines.push(format!("{extent} of table {name} that is no longer being archived"));
+    }
+    Ok(lines)
+}
+
+/// The last name of a table in its archive, or its number if the archive has no readable description.
+pub(crate) async fn archived_table_name(objects: &Objects, table: TableId) -> String {
+    match objects.meta(u64::MAX).await {
+        Ok(Some(meta)) => meta.name,
+        Ok(None) | Err(_) => format!("number {}", table.0),
+    }
+}
+
 /// Deletes the unneeded archive objects of a table of this region.
 pub(super) async fn collect_table(
     archive: &Archive,
@@ -107,7 +144,7 @@ impl RegionTask for Expirer {
         self.due_ms = self.due_ms.min(now_ms + DAY_MS);
         if now_ms >= self.due_ms
             && self.archive.trusts_clock()
-            && self.archive.node.feature_level().allows(Feature::Manifests)
+            && !self.archive.node.control.global_state().keeps_old_backups()
         {
             self.due_ms = now_ms + RETRY_MS;
             self.expire_all().await?;

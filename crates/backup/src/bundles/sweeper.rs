@@ -16,7 +16,6 @@ use crate::objects::{ObjectError, Objects, log_damage, separate_damage};
 use futures_util::{StreamExt, stream};
 use meridian_archive::{ArchiveError, ObjectName, Subject, Watermark};
 use meridian_base::{NodeId, PartitionId, Position, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_replica::tasks::task_board::TaskReporter;
 use meridian_runtime as rt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,11 +39,10 @@ pub async fn run(archive: Arc<Archive>, report: Arc<TaskReporter>) {
     let mut sweep_at = rt::now() + archive.sweep_interval();
     while archive.is_configured() {
         rt::sleep(archive.readback_interval().min(archive.sweep_interval())).await;
-        let region = archive.objects_of(Subject::REGION);
-        let Some(region) = region.filter(|_| archive.node.feature_level().allows(Feature::Bundles))
-        else {
+        if !archive.node.control.global_state().is_supported() {
             continue;
-        };
+        }
+        let Some(region) = archive.objects_of(Subject::REGION) else { continue };
         let mut outcome = read_back(&archive, &region).await;
         if rt::now() >= sweep_at {
             outcome = outcome.and(sweep_all(&archive, &region, &mut swept).await);

@@ -18,7 +18,6 @@ use crate::restore::error::{RestoreError, unavailable_error};
 use crate::store::{Retry, Store};
 use meridian_archive::Subject;
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, RestoreSource};
 use meridian_runtime as rt;
 use object_store::path::Path;
@@ -219,9 +218,6 @@ impl Archive {
         owner: &ArchiveOwner,
         subject: Subject,
     ) -> Result<Option<Claims>, ObjectError> {
-        if !self.node.feature_level().allows(Feature::EarlierIncarnations) {
-            return Ok(None);
-        }
         let Some(claims) = self.claims_on_earlier(owner).await? else { return Ok(None) };
         let now_ms = self.node.options.clock.now_ms();
         let mut own = vec![Claim::of_restore(now_ms)];

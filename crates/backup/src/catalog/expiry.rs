@@ -8,6 +8,7 @@
 //! - A plan's retention is counted separately for each table, and never expires a table's newest backup. Nothing scrubs
 //!   these backups, so one expires only after another that stays has been read completely.
 //! - Nothing is deleted while a restore [claims](super::claims) the incarnation.
+//! - Nothing expires while the cluster keeps its old backups after an upgrade.
 //! - On-demand backups, copies in vaults and the objects that backups share do not expire.
 //!
 //! Tested below, by `cluster_tests/backup/catalogue.rs` and by `tests/operations/backup/test_earlier_expiry.py`.
@@ -15,6 +16,7 @@
 use super::{has_restore_job, reader_of};
 use crate::archive::Archive;
 use crate::backups::collection::discard_history;
+use crate::backups::expirer::archived_table_name;
 use crate::backups::scrubber::read_slowly;
 use crate::completeness::results::backup_incomplete_after_ms;
 use crate::objects::{ObjectError, Objects, RecordedBackups, confirm_absence, log_damage};
@@ -26,7 +28,7 @@ use meridian_api::backups::point_in_time::EarlierBackup;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::{BackupId, TableId, boxed};
 use meridian_control::backup_plan::{Plan, Retention};
-use meridian_control::feature_level::Feature;
+use meridian_control::global::GlobalState;
 use meridian_control::region::{ArchiveOwner, BackupRecord, RegionState, SYSTEM_BACKUP_KEPT_MS};
 use meridian_control::table_selector::TableSelector;
 use meridian_replica::tasks::leader_tasks::NextTick;
@@ -74,6 +76,43 @@ impl EarlierExpirer {
         }
         Ok(())
     }
+}
+
+/// Describes the backups and histories that would expire, one line for each. Deletes nothing. A listed backup stays if
+/// it proves to be the last intact one of its table.
+pub(crate) async fn preview(
+    archive: &Archive,
+    global: &GlobalState,
+    region: &RegionState,
+) -> Result<Vec<String>, ObjectError> {
+    let earlier = archive.earlier_backups().await?.backups;
+    let now_ms = archive.node.options.clock.now_ms();
+    let mut lines = Vec::new();
+    for (name, plan) in global.backup_plans() {
+        for table in expired_under(plan, region, &earlier, now_ms) {
+            for EarlierBackup { record, .. } in table.expired {
+                lines.push(format!(
+                    "backup {} of table {} from before a rebuild, under plan {name}",
+                    record.name, record.table_name
+                ));
+            }
+        }
+    }
+    for owner in archive.earlier_archives() {
+        for subject in archive.archived_subjects(&owner).await? {
+            if let Subject::Table(table) = subject
+                && subject != Subject::REGION
+                && let Some(objects) = archive.objects_in(owner.clone(), subject)
+            {
+                let name = archived_table_name(&objects, table).await;
+                lines.push(format!(
+                    "the history of table {name} from before a rebuild ({}), after 35 days",
+                    owner.region
+                ));
+            }
+        }
+    }
+    Ok(lines)
 }
 
 /// The backups that one plan made of one table in one incarnation.
@@ -302,12 +341,12 @@ impl RegionTask for EarlierExpirer {
         let now_ms = archive.node.options.clock.now_ms();
         // The clock may have been set back.
         self.due_ms = self.due_ms.min(now_ms + PASS_INTERVAL_MS);
-        // The restores that began below this level need time to store their claims.
-        if !archive.node.feature_level().allows(Feature::EarlierIncarnations) {
+        let global = archive.node.control.global_state();
+        // This also gives the restores that an upgrade has resumed time to store their claims.
+        if global.keeps_old_backups() {
             self.due_ms = now_ms + RETRY_MS;
-            return Ok(Some(POLL_INTERVAL));
         }
-        if now_ms.abs_diff(self.renewed_ms) >= RENEWAL_INTERVAL_MS {
+        if global.is_supported() && now_ms.abs_diff(self.renewed_ms) >= RENEWAL_INTERVAL_MS {
             archive.renew_claims().await.map_err(|error| error.to_string())?;
             self.renewed_ms = now_ms;
         }

@@ -14,7 +14,6 @@ use crate::objects::{ObjectError, Objects, log_damage, separate_damage};
 use meridian_archive::{Completeness, LAG_MS_MAX, ObjectName, ReceiptLog, Subject};
 use meridian_base::{TableId, boxed};
 use meridian_control::copy_origin::{BackupFacts, CopyOrigin};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, RestorePurpose, RestoreSource};
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -69,7 +68,7 @@ impl Archive {
         mut source: RestoreSource,
     ) -> Result<RestoreSource, ObjectError> {
         // A verification concerns the source that it names.
-        if source.is_scratch || !self.node.feature_level().allows(Feature::Completeness) {
+        if source.is_scratch {
             return Ok(source);
         }
         let Some(objects) = self.unthrottled_objects_of_source(&source) else { return Ok(source) };
@@ -106,21 +105,19 @@ impl Archive {
         table: TableId,
         at_ms: u64,
     ) -> Result<Option<u64>, ObjectError> {
-        if !self.node.feature_level().allows(Feature::Completeness) {
-            return Ok(None);
-        }
         Ok(completeness_at(objects, table, at_ms).await?.and_then(Completeness::complete_ms))
     }
 
-    /// The receipt log of a region's archive. It is empty for a vault, and below `Feature::Completeness`.
+    /// The receipt log of a region's archive. It is empty for a vault.
     #[boxed]
     pub(crate) async fn receipts_in(
         &self,
         owner: &ArchiveOwner,
     ) -> Result<ReceiptLog, ObjectError> {
-        let has_log =
-            owner.vault.is_none() && self.node.feature_level().allows(Feature::Completeness);
-        match self.objects_in(owner.clone(), Subject::REGION).filter(|_| has_log) {
+        if owner.vault.is_some() {
+            return Ok(ReceiptLog::default());
+        }
+        match self.objects_in(owner.clone(), Subject::REGION) {
             Some(objects) => read_receipts(&objects).await,
             None => Ok(ReceiptLog::default()),
         }

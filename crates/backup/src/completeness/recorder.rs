@@ -11,7 +11,6 @@ use crate::objects::Objects;
 use crate::plans::state::Plans;
 use async_trait::async_trait;
 use meridian_archive::{ObjectName, Receipt, ReceiptLog, Subject};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_control::table::ReplicaStatus;
 use meridian_replica::tasks::leader_tasks::NextTick;
@@ -51,8 +50,7 @@ impl ReceiptRecorder {
     /// Returns `None` while the region needs no log, or cannot read it. The archivers report a failing store.
     async fn open_log(&self) -> Option<OpenLog> {
         let node = &self.plans.archive.node;
-        let is_needed = node.feature_level().allows(Feature::Completeness)
-            && node.control.global_state().regions().len() > 1
+        let is_needed = node.control.global_state().regions().len() > 1
             && node.control.region_state().tables().values().any(|it| it.own.recovery.is_some());
         if !is_needed {
             return None;

@@ -108,7 +108,6 @@ pub fn findings(state: &RegionState, now_ms: u64) -> Vec<TableFinding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_control::feature_level::FeatureLevel;
 
     #[test]
     fn an_archived_backup_that_stopped_waiting_gets_no_allowance_for_lag() {
@@ -119,7 +118,7 @@ mod tests {
                 awaited_region,
                 ..BackupFacts::default()
             };
-            let settings = facts.add_to_settings(Vec::new(), FeatureLevel::LATEST);
+            let settings = facts.add_to_settings(Vec::new());
             facts_incomplete_after_ms(&BackupFacts::in_settings(&settings).unwrap())
         };
         assert_eq!(incomplete_after(None), None);

@@ -54,7 +54,7 @@ async fn delete(archive: &Arc<Archive>, export: &ExportRecord) -> Result<(), Job
     let listed = files.names(&folder).await?;
     let listed = BTreeMap::from_iter(listed.iter().map(|name| (name.as_ref(), name)));
     let mut partitions = export.files.partitions.clone();
-    // An export that began before the upgrade was finalized has recorded no partitions.
+    // The record of an export that `ExportCommand::Begin` created may list no partitions.
     if let Some(table) = archive.node.control.region_state().table_by_id(export.table) {
         partitions.extend(table.all_partitions().map(|id| id.0));
     }

@@ -18,7 +18,6 @@ use crate::restore::reading::{PartitionReader, archived_times};
 use meridian_api::import_export::exports;
 use meridian_api::import_export::filter::ExportFilter;
 use meridian_archive::{ArchiveError, KeyHistory, Lineage, RestorePart, Subject, TableMeta};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, ExportCommand, ExportOutcome, ExportRecord, ExportScope};
 use meridian_control::stored::Stored;
 use meridian_control::table::TableDefinition;
@@ -155,8 +154,7 @@ impl Exporter {
 
     /// Records what identifies the data files of an incremental export among those of others.
     async fn record_exported_partitions(&self, parts: &[RestorePart]) -> Result<(), JobError> {
-        let is_allowed = self.archive.node.feature_level().allows(Feature::Cancellation);
-        if !is_allowed || !exports::is_incremental(&self.export) {
+        if !exports::is_incremental(&self.export) {
             return Ok(());
         }
         let partitions = parts.iter().map(|part| part.partition.0).collect();

@@ -8,7 +8,6 @@
 
 use crate::archive::Archive;
 use meridian_base::{JobToken, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_replica::refused::ItemError;
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -18,11 +17,10 @@ const INDEX_BITS: u32 = 40;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Archive {
-    /// The token of a job that begins or resumes now. Below `Feature::JobFences` there is none.
+    /// The token of a job that begins or resumes now. There is none until the region has its id.
     pub(crate) fn job_token(&self, term: u64) -> Option<JobToken> {
         let state = self.node.control.region_state();
-        let region =
-            state.region().filter(|_| self.node.feature_level().allows(Feature::JobFences))?;
+        let region = state.region()?;
         Some(JobToken::new(region, term << INDEX_BITS | state.applied().0))
     }
 
@@ -40,8 +38,7 @@ impl Archive {
         }
     }
 
-    /// Makes the table reject every further write of a job that is about to end in `term`. The token is computed again,
-    /// because the upgrade that introduces tokens may have been finalized since the job began.
+    /// Makes the table reject every further write of a job that is about to end in `term`.
     pub(crate) async fn fence_ending_job(&self, table: TableId, term: u64) {
         self.fence_jobs(table, self.job_token(term).map(JobToken::next)).await;
     }

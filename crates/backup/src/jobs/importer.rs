@@ -5,8 +5,7 @@
 //! - The table stays CREATING until all readable data is in it and in its indexes. Nothing else writes
 //!   to it before then, so an import can be restarted.
 //! - The partitions reject the import's writes before the table becomes active, because a deposed leader may still be
-//!   sending such writes. Below `Feature::JobFences`, such writes can only recreate deleted items, because no existing
-//!   item is overwritten.
+//!   sending such writes.
 //! - A row is counted once, as imported or as an error. It counts as imported only if its partition
 //!   has an item with that key.
 //!
@@ -20,7 +19,6 @@ use crate::jobs::{Attempts, JobError, OBJECTS_MAX};
 use meridian_api::backend::BackendError;
 use meridian_api::import_export::imports;
 use meridian_base::{JobToken, Position};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, Failure, ImportCommand, ImportCompression, ImportCounts, ImportRecord, Refusal,
 };
@@ -47,8 +45,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between reports of the counts, and the longest one between checks of the indexes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// How long the table waits for its global indexes below `Feature::Cancellation`, where nothing else ends the wait.
-const INDEXES_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the end of an import waits for its table to serve, or to be deleted.
 const ACTIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -113,11 +109,7 @@ impl Importer {
     async fn fill_with_indexes(&self) -> (Progress, Option<Failure>) {
         let filled = self.fill().await;
         self.archive.fence_ending_job(self.import.table, self.term).await;
-        if self.archive.node.feature_level().allows(Feature::Cancellation) {
-            self.await_indexes().await;
-        } else if filled.1.is_none() {
-            let _ = rt::timeout(INDEXES_TIMEOUT, self.await_indexes()).await;
-        }
+        self.await_indexes().await;
         filled
     }
 
@@ -128,8 +120,7 @@ impl Importer {
             rt::sleep(REPORT_INTERVAL).await;
             let id = self.import.id;
             let counts = *self.counts.borrow();
-            if counts != reported && self.archive.node.feature_level().allows(Feature::Cancellation)
-            {
+            if counts != reported {
                 let progress = Command::Import(ImportCommand::Progress { id, counts });
                 if self.archive.node.propose_in_term(self.term, &progress).await.is_ok() {
                     reported = counts;

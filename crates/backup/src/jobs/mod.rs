@@ -28,7 +28,6 @@ use exporter::Exporter;
 use importer::Importer;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_base::{TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, ExportCommand, ExportRecord, ExportRequest, Failure, ImportCommand,
     ImportRecord, ImportRequest, JobId, RegionState,
@@ -275,10 +274,7 @@ impl Archive {
         request: ExportRequest,
     ) -> Result<ExportRecord, ChangeError> {
         let new = self.new_job_id();
-        let begin = match self.node.feature_level().allows(Feature::Cancellation) {
-            true => ExportCommand::Start { id: new, table, request },
-            false => ExportCommand::Begin { id: new, table, request },
-        };
+        let begin = ExportCommand::Start { id: new, table, request };
         let id = self.begin_job(&Command::Export(begin)).await?;
         let export = self.node.control.region_state().jobs().exports.get(&id).cloned();
         let export = export.ok_or(ChangeError::Backend(BackendError::Internal))?;

@@ -13,7 +13,6 @@ use meridian_admin::types::{
 };
 use meridian_base::{BackupId, CLOCK_SKEW_MS_MAX, boxed};
 use meridian_control::backup_plan::{Plan, PlanSettings, Planning, Retention, Schedule};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, PlanCommand};
 use meridian_control::region::{BackupKind, BackupRecord, Command, NewRun, RunCommand};
 use meridian_control::table_selector::{ENTRIES_MAX, TableSelector, consists_of};
@@ -141,7 +140,7 @@ pub fn plans_of(global: &GlobalState) -> Vec<BackupPlan> {
 pub async fn preview(plans: &Plans, plan: &BackupPlan) -> Result<PlanPreview, AdminError> {
     let node = &plans.archive.node;
     let settings = settings_of(plan)?;
-    let global = plans.regions.confirmed_state_with(Feature::BackupPlans).await?;
+    let global = plans.regions.confirmed_state().await?;
     let region = node.control.region_state();
     let planning = Planning::new(&global, &region, node.options.clock.now_ms());
     let old = global.backup_plans().get(&plan.name);
@@ -170,16 +169,12 @@ pub async fn apply(plans: &Plans, request: ApplyPlanRequest) -> Result<PlanChang
     let settings = settings_of(&request.plan)?;
     plans.restores.require_store(None)?;
     plans.restores.require_store(settings.vault.as_deref())?;
-    let global = plans.regions.confirmed_state_with(Feature::BackupPlans).await?;
+    let global = plans.regions.confirmed_state().await?;
     if let Some(region) = settings.region.as_ref().filter(|it| !global.regions().contains_key(*it))
     {
         return Err(AdminError::Invalid(format!("`region`: the cluster has no region {region}")));
     }
     check_adoption(&global, &name, &settings.adopted)?;
-    if settings.is_paused {
-        let allowed = global.feature_level().require(Feature::VaultRecovery);
-        allowed.map_err(|error| AdminError::Refused(format!("`paused`: {error}")))?;
-    }
     let old = global.backup_plans().get(&name);
     let change = match old {
         Some(old) if old.settings == settings => {
@@ -209,8 +204,6 @@ pub async fn apply(plans: &Plans, request: ApplyPlanRequest) -> Result<PlanChang
 /// Two retentions for the same backups would each delete what the other keeps.
 fn check_adoption(global: &GlobalState, name: &str, adopted: &[String]) -> Result<(), AdminError> {
     for removed in adopted {
-        let allowed = global.feature_level().require(Feature::PlanAdoption);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         let mut others = global.backup_plans().iter().filter(|(other, _)| *other != name);
         if let Some((other, _)) = others.find(|(_, plan)| plan.settings.adopted.contains(removed)) {
             return Err(AdminError::Refused(format!(
@@ -222,7 +215,7 @@ fn check_adoption(global: &GlobalState, name: &str, adopted: &[String]) -> Resul
 }
 
 pub async fn remove(plans: &Plans, name: String) -> Result<PlanChanged, AdminError> {
-    let global = plans.regions.confirmed_state_with(Feature::BackupPlans).await?;
+    let global = plans.regions.confirmed_state().await?;
     let plan = global.backup_plans().get(&name);
     let id =
         plan.ok_or_else(|| AdminError::NotFound(format!("there is no backup plan {name}")))?.id;
@@ -237,7 +230,7 @@ pub async fn remove(plans: &Plans, name: String) -> Result<PlanChanged, AdminErr
 pub async fn run(plans: &Plans, request: RunPlanRequest) -> Result<PlanRun, AdminError> {
     let node = &plans.archive.node;
     let name = &request.name;
-    let global = plans.regions.confirmed_state_with(Feature::BackupPlans).await?;
+    let global = plans.regions.confirmed_state().await?;
     let plan = global.backup_plans().get(name).ok_or_else(|| {
         AdminError::NotFound(format!(
             "there is no backup plan {name}; see `meridian admin backup plan list`"

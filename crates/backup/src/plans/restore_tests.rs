@@ -20,7 +20,6 @@ use meridian_admin::types::Comparison;
 use meridian_archive::Subject;
 use meridian_base::TableId;
 use meridian_control::backup_plan::Planning;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     ArchiveOwner, BackupRecord, Command, RegionState, RunCommand, ScheduledRun, TableRecord,
     TestResult,
@@ -265,9 +264,8 @@ impl Tester {
             Some(reason) => tracing::error!(table, why = reason, "a restore test failed"),
         }
         let ended_ms = self.plans.archive.node.options.clock.now_ms();
-        let outlasts_table =
-            self.plans.archive.node.feature_level().allows(Feature::BackupCurrency);
-        let result = TestResult { backup: backup.id, ended_ms, restore_ms, error, outlasts_table };
+        let result =
+            TestResult { backup: backup.id, ended_ms, restore_ms, error, outlasts_table: true };
         let command = Command::Run(RunCommand::Tested { table: backup.table, run: *run, result });
         // A refusal is no failure of the test: the next step shows whether its result is still awaited.
         self.plans

@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use meridian_admin::backend::AdminError;
 use meridian_archive::Receipt;
 use meridian_base::{PartitionId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::TableRecord;
 use std::ops::RangeInclusive;
@@ -26,8 +25,8 @@ pub trait Regions: Send + Sync {
     /// Waits until this node has the current global state; false if that cannot be confirmed.
     async fn confirm_global(&self) -> bool;
 
-    /// The current global state, if the cluster supports `feature`.
-    async fn confirmed_state_with(&self, feature: Feature) -> Result<Arc<GlobalState>, AdminError>;
+    /// The current global state, confirmed by a majority of the global group.
+    async fn confirmed_state(&self) -> Result<Arc<GlobalState>, AdminError>;
 
     /// Waits for the writes that other regions have acknowledged. If some are missing, returns the time up to which all
     /// have arrived.

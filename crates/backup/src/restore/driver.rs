@@ -12,7 +12,7 @@
 use crate::restore::error::RestoreError;
 use crate::restore::restores::Restores;
 use crate::restore::sources::ResolvedSource;
-use crate::restore::tables::Requester;
+use crate::restore::tables::{Requester, drop_command};
 use async_trait::async_trait;
 use meridian_admin::backend::RestoreKind;
 use meridian_admin::types::Comparison;
@@ -130,11 +130,7 @@ impl<P: Procedure> Driver<P> {
                 return Ok(false);
             }
             Step::Drop(table) => {
-                restores
-                    .archive
-                    .node
-                    .propose_in_term(self.term, &restores.drop_command(&table))
-                    .await?
+                restores.archive.node.propose_in_term(self.term, &drop_command(&table)).await?
             }
         }
         Ok(true)

@@ -60,7 +60,7 @@ impl From<VaultError> for RestoreError {
             VaultError::Object(error) => RestoreError::Object(error),
             VaultError::Proposal(error) => RestoreError::Proposal(error),
             VaultError::NoKey { .. } => unavailable_error(error),
-            VaultError::Unconfigured { .. } | VaultError::NoArchive | VaultError::Lost(_) => {
+            VaultError::Unconfigured { .. } | VaultError::NoArchive => {
                 RestoreError::Refused(error.to_string())
             }
         }

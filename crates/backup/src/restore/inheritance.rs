@@ -5,8 +5,7 @@
 use crate::restore::error::RestoreError;
 use crate::restore::restores::Restores;
 use crate::restore::sources::{ResolvedSource, table_of_backup};
-use meridian_access::{ArnMapping, Policy, ineffective_statements};
-use meridian_api::policies::policy_level;
+use meridian_access::{ArnMapping, ineffective_statements};
 use meridian_archive::{Subject, TableMeta};
 use meridian_base::TableId;
 use meridian_control::copy_origin;
@@ -35,39 +34,26 @@ impl Restores {
         }
         Ok(source.objects.manifest().await?.map(|manifest| manifest.table))
     }
+}
 
-    /// Fits the resource policy among a restored table's settings to its ARN and to this cluster's feature level, or
-    /// refuses it. Returns what the operator must know about the policy.
-    pub(super) fn fit_policy(
-        &self,
-        mapping: ArnMapping<'_>,
-        settings: &mut [LocalChange],
-    ) -> Result<Vec<String>, RestoreError> {
-        let level = self.archive.node.feature_level();
-        let mut notes = Vec::new();
-        for setting in settings {
-            let LocalChange::SetPolicy { text, .. } = setting else { continue };
-            if let Some(downgraded) = policy_level::downgraded(text, level) {
-                *text = downgraded;
-                notes.push(
-                    "statements about other services are omitted, because they have no effect and older nodes \
-                     cannot parse them"
-                        .to_owned(),
-                );
-            }
-            notes.extend(mapping.unmapped(text));
-            if let Some(mapped) = mapping.map(text).map_err(policy_error)? {
-                *text = mapped.text;
-                notes.extend(mapped.changes.iter().map(ToString::to_string));
-            }
-            if let Ok(policy) = Policy::of_resource(text) {
-                policy_level::check(&policy, level).map_err(policy_error)?;
-            }
-            let ineffective = ineffective_statements(text, mapping.to, None);
-            notes.extend(ineffective.into_iter().map(|it| it.description));
+/// Fits the resource policy among a restored table's settings to its ARN, or refuses it. Returns what the
+/// operator must know about the policy.
+pub(super) fn fit_policy(
+    mapping: ArnMapping<'_>,
+    settings: &mut [LocalChange],
+) -> Result<Vec<String>, RestoreError> {
+    let mut notes = Vec::new();
+    for setting in settings {
+        let LocalChange::SetPolicy { text, .. } = setting else { continue };
+        notes.extend(mapping.unmapped(text));
+        if let Some(mapped) = mapping.map(text).map_err(policy_error)? {
+            *text = mapped.text;
+            notes.extend(mapped.changes.iter().map(ToString::to_string));
         }
-        Ok(notes.into_iter().map(|note| format!("in its resource policy, {note}")).collect())
+        let ineffective = ineffective_statements(text, mapping.to, None);
+        notes.extend(ineffective.into_iter().map(|it| it.description));
     }
+    Ok(notes.into_iter().map(|note| format!("in its resource policy, {note}")).collect())
 }
 
 fn policy_error(error: impl std::fmt::Display) -> RestoreError {

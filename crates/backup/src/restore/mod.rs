@@ -10,7 +10,6 @@ pub(crate) mod loaded_source;
 pub mod loader;
 pub(crate) mod partition;
 pub mod progress;
-mod proposer;
 pub mod rate_limit;
 pub mod reading;
 pub(crate) mod restorer;

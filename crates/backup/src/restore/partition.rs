@@ -1,4 +1,4 @@
-//! What both ways to restore a partition share: finding its source, reporting its progress, and retrying.
+//! What the loader and the restorer of a partition share: finding its source, reporting its progress, and retrying.
 //!
 //! Tested by `cluster_tests/backup/{restore_progress,store_faults}.rs`.
 
@@ -146,9 +146,7 @@ impl PartitionRestore {
         let restored = *self.restored();
         let has_changed =
             self.pending_in(&self.archive.node.control.region_state()).is_some_and(|restore| {
-                let is_known = |known: &Restored| {
-                    *known == restored || restore.is_bulk && known.bytes >= restored.bytes
-                };
+                let is_known = |known: &Restored| known.bytes >= restored.bytes;
                 restore.failures.contains_key(&partition)
                     || !restore.progress.get(&partition).is_some_and(is_known)
             });
@@ -208,10 +206,7 @@ impl Attempts {
         );
         let timeout = archive.readback_interval() * GIVE_UP_READBACK_INTERVALS;
         if self.since.elapsed() >= timeout {
-            let is_bulk = restore
-                .pending_in(&archive.node.control.region_state())
-                .is_some_and(|it| it.is_bulk);
-            let voter = is_bulk.then_some(archive.node.id().0);
+            let voter = Some(archive.node.id().0);
             let command =
                 Command::RestoreFailed { table, partition, why: error.to_string(), voter };
             // A report that is lost is followed by the next.

@@ -9,8 +9,6 @@ const READ_RATE_FACTOR: u64 = 4;
 
 /// The combined rate limit of a node's restores.
 pub struct RateLimit {
-    /// Bytes written per second.
-    pub limit: u64,
     /// How many replicas process the same bytes, of which each counts its share.
     replicas: u64,
     pacer: Arc<Pacer>,
@@ -21,19 +19,14 @@ pub struct RateLimit {
 impl RateLimit {
     /// `limit` is in bytes per second, and must be at least 1.
     pub fn new(limit: u64) -> Self {
-        RateLimit {
-            limit,
-            replicas: 1,
-            pacer: Arc::new(Pacer::new(limit)),
-            reading: Arc::default(),
-        }
+        RateLimit { replicas: 1, pacer: Arc::new(Pacer::new(limit)), reading: Arc::default() }
     }
 
     /// The same limit for a bulk load, so that a table is restored as fast as if only its leaders did the work.
     pub fn shared_by(&self, replicas: u64) -> Self {
         let pacer = Arc::clone(&self.pacer);
         let reading = Arc::clone(&self.reading);
-        RateLimit { limit: self.limit, replicas, pacer, reading }
+        RateLimit { replicas, pacer, reading }
     }
 
     /// Waits until the earlier reads and writes are within the limit, and charges `bytes` against it.

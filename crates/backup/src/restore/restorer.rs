@@ -6,9 +6,7 @@
 //!
 //! Tested by `cluster_tests/backup/{archive,bulk_loads}.rs`.
 
-use crate::objects::Objects;
 use crate::restore::partition::{Attempts, Interrupted, PartitionRestore};
-use crate::restore::proposer::Proposer;
 use meridian_control::region::{Command, RegionState};
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::tasks::task::Task;
@@ -23,8 +21,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Restorer {
     pub restore: PartitionRestore,
     pub hosted: Arc<HostedPartition>,
-    /// The objects of the source, unless the replicas have loaded its items themselves.
-    pub objects: Option<Arc<Objects>>,
 }
 
 impl Restorer {
@@ -44,10 +40,7 @@ impl Restorer {
     async fn attempt(&self) -> Result<(), Interrupted> {
         let restore = &self.restore;
         let hosted = &self.hosted;
-        match &self.objects {
-            Some(objects) => Proposer { restore, hosted, objects }.run().await?,
-            None => self.await_loads().await?,
-        }
+        self.await_loads().await?;
         let table = hosted.spec.table;
         let partition = hosted.spec.partition;
         let at_ms = restore.archive.node.options.clock.now_ms();

@@ -7,10 +7,7 @@ use crate::objects::ObjectError;
 use crate::restore::reading::{PARTITIONS_AT_ONCE, size_at};
 use futures_util::{StreamExt, stream};
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
-use meridian_control::partition_count::{
-    FILLED_PARTITIONS_MAX, INITIAL_PARTITIONS_MAX, ranges_for_data,
-};
+use meridian_control::partition_count::{FILLED_PARTITIONS_MAX, ranges_for_data};
 use meridian_control::region::RestoreSource;
 use meridian_control::table::TableDefinition;
 use meridian_model::KeyRange;
@@ -32,11 +29,7 @@ impl Archive {
     }
 
     fn ranges_for(&self, definition: &TableDefinition, sizes: &[(KeyRange, u64)]) -> Vec<KeyRange> {
-        let maximum = match self.node.feature_level().allows(Feature::BulkLoads) {
-            true => FILLED_PARTITIONS_MAX,
-            false => INITIAL_PARTITIONS_MAX,
-        };
-        let count = self.node.partitions_min(definition)..=maximum;
+        let count = self.node.partitions_min(definition)..=FILLED_PARTITIONS_MAX;
         ranges_for_data(sizes, self.initial_partition_bytes(), count)
     }
 
@@ -49,10 +42,6 @@ impl Archive {
         let mut sizes = Vec::new();
         // The restore itself reports what is wrong with the archive.
         let _ = rt::timeout(SIZING_TIMEOUT, self.measure(source, &mut sizes)).await;
-        if !self.node.feature_level().allows(Feature::Splits) {
-            // Older nodes expect boundaries between hash values, which a source that has split may not have.
-            return self.ranges_for_bytes(definition, sizes.iter().map(|(_, bytes)| bytes).sum());
-        }
         self.ranges_for(definition, &sizes)
     }
 

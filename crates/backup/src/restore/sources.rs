@@ -9,7 +9,6 @@ use meridian_admin::backend::ArchivedSource;
 use meridian_api::backups::point_in_time::Restorable;
 use meridian_archive::Subject;
 use meridian_base::{BackupId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, TableRecord};
 use meridian_control::time::iso_label;
 use meridian_replica::context::NodeContext;
@@ -96,8 +95,7 @@ impl Restores {
             return if self.archive.is_configured() { Ok(()) } else { Err(no_archive_error()) };
         };
         self.archive.vault_store(vault)?;
-        let allowed = self.archive.node.feature_level().require(Feature::BackupPlans);
-        allowed.map_err(|error| RestoreError::Refused(error.to_string()))
+        Ok(())
     }
 
     pub(crate) fn resolve_source(

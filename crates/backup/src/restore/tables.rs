@@ -1,9 +1,10 @@
-//! Creates the table of a restore, reports its progress, and drops it. `loader` or `proposer` fills its partitions.
+//! Creates the table of a restore, reports its progress, and drops it. `loader` fills its partitions.
 //!
 //! Tested by `cluster_tests/backup/catalogue.rs`.
 
 use crate::completeness::results::restore_completeness;
 use crate::restore::error::{RestoreError, unavailable_error};
+use crate::restore::inheritance::fit_policy;
 use crate::restore::restores::Restores;
 use crate::restore::sources::{ResolvedSource, no_restorable_time_error};
 use crate::vaults::cold_objects;
@@ -14,7 +15,6 @@ use meridian_api::backend::ChangeError;
 use meridian_api::backups::restores::default_restored_definition;
 use meridian_archive::{Lineage, Subject};
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     AllSettings, ArchiveOwner, Command, DeferredSettings, KinesisStatus, LocalSettings,
     RestoreSource, ScheduledRun, TableRecord,
@@ -165,8 +165,7 @@ impl Restores {
             let kinesis = own.kinesis.clone().filter(|it| it.status == KinesisStatus::Active);
             let AllSettings { definition, mut own, mut later } = AllSettings::of(&definition, &own);
             let global = self.archive.node.control.global_state();
-            let is_successor = global.supports_succession()
-                && global.cluster().is_some_and(|it| it.id == resolved.owner.cluster);
+            let is_successor = global.cluster().is_some_and(|it| it.id == resolved.owner.cluster);
             later.inherits_from_replicas = is_successor && source_table.is_some();
             if is_successor && source_table.is_none() {
                 notes.push(
@@ -183,9 +182,7 @@ impl Restores {
                 later.kinesis = kinesis.map(|it| (it.stream_arn, it.precision));
             }
             // Time to live would delete the items that have expired since, for which an old copy is kept.
-            if resolved.owner.vault.is_some()
-                && self.archive.node.feature_level().allows(Feature::VaultRecovery)
-            {
+            if resolved.owner.vault.is_some() {
                 later.ttl = None;
             }
             // Nothing would consume the change log.
@@ -196,7 +193,7 @@ impl Restores {
                 );
             }
             let arn = table_arn(&self.archive.node.options.region, to);
-            notes.extend(self.fit_policy(ArnMapping { from: &source_arn, to: &arn }, &mut own)?);
+            notes.extend(fit_policy(ArnMapping { from: &source_arn, to: &arn }, &mut own)?);
             (definition, own, later)
         } else {
             let restored = default_restored_definition(&definition);
@@ -204,12 +201,7 @@ impl Restores {
                 .map_err(|reason| RestoreError::Refused(reason.message().unwrap_or_default()))?;
             (restored, Vec::new(), DeferredSettings::default())
         };
-        definition
-            .check_level(self.archive.node.feature_level())
-            .map_err(|error| RestoreError::Refused(error.to_string()))?;
-        if self.archive.node.feature_level().allows(Feature::RestoreProvenance) {
-            later.notes.clone_from(&notes);
-        }
+        later.notes.clone_from(&notes);
         let backup = match resolved.subject {
             Subject::Table(_) => None,
             Subject::Backup(id) => Some(id),
@@ -298,20 +290,17 @@ impl Restores {
             let reason = format!("table {name} is restored: delete it with DeleteTable");
             return Err(RestoreError::Refused(reason));
         }
-        let command = self.drop_command(&table);
+        let command = drop_command(&table);
         self.archive.node.propose_to_region(&command).await?;
         tracing::info!(table = name, "deleted a table that was being restored");
         Ok(Dropped { table: name.to_owned(), status: TableState::Deleting })
     }
+}
 
-    /// Deletes a table that is being restored, or a scratch table, but no later table of that name.
-    pub(crate) fn drop_command(&self, table: &TableRecord) -> Command {
-        if table.status == TableStatus::Creating {
-            return Command::DropRestoring { table: table.id };
-        }
-        self.archive.node.restrict_to_table(
-            table,
-            Command::DeleteTable { name: table.name.clone(), force: false, backup: None },
-        )
+/// Deletes a table that is being restored, or a scratch table, but no later table of that name.
+pub(super) fn drop_command(table: &TableRecord) -> Command {
+    if table.status == TableStatus::Creating {
+        return Command::DropRestoring { table: table.id };
     }
+    Command::DeleteTable { name: table.name.clone(), force: false, backup: None }.only_for(table)
 }

@@ -1,6 +1,5 @@
 //! Advances the watermarks of the sleeping partitions that this node represents, and of the awake
-//! ones that it leads. It writes them all in one object after each liveness round: a [bundle](crate::bundles), or
-//! below feature level 3 a list that is overwritten.
+//! ones that it leads. It writes them all in one object after each liveness round, a [bundle](crate::bundles).
 //!
 //! # Invariants
 //!
@@ -18,7 +17,6 @@ use crate::objects::{ObjectError, Objects, log_damage, separate_damage, watermar
 use futures_util::future::try_join_all;
 use meridian_archive::{ObjectName, SleepingWatermarks, Subject, TableMeta, Watermark};
 use meridian_base::{PartitionId, TableId, boxed, is_ahead_of_clock};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::TableRecord;
 use meridian_partition::Consumer;
 use meridian_replica::sleep::closed_replicas::{LivenessRound, SleepingPartition};
@@ -41,7 +39,7 @@ const BATCHING_STEPS_MAX: usize = 5;
 /// Liveness rounds are a second apart, so an upload may be this early, in the round that is nearest to the end of the
 /// upload interval.
 const INTERVAL_TOLERANCE: Duration = Duration::from_millis(700);
-/// The lists of a lower feature level are deleted after this many bundles have repeated their watermarks.
+/// The lists that preceded bundles are deleted after this many bundles have repeated their watermarks.
 const BUNDLES_BEFORE_CLEANUP: u64 = 10;
 /// A bundle of this size does not wait for the end of the upload interval.
 const BUNDLE_BYTES: usize = 4 * 1024 * 1024;
@@ -109,7 +107,7 @@ struct WatermarkList {
     upload_at: rt::Instant,
     /// The sequence number of the last bundle.
     sequence: u64,
-    /// Whether the store may have lists of this node from a lower feature level.
+    /// Whether the store may have lists of this node from before it wrote bundles.
     has_old_lists: bool,
     bundles_stored: u64,
 }
@@ -181,16 +179,9 @@ impl WatermarkList {
             let (_, mark) = self.listed.0.entry(id).or_insert((table, new));
             *mark = std::cmp::max_by_key(*mark, new, watermark_order);
         }
-        let has_bundles = self.archive.node.feature_level().allows(Feature::Bundles);
         let bytes: usize = self.segments.iter().map(|(_, sealed)| sealed.len()).sum();
-        let [spare, list] = self.list_names();
         if self.has_changed && (rt::now() >= self.upload_at || bytes >= BUNDLE_BYTES) {
-            if has_bundles {
-                self.put_bundle().await?;
-            } else {
-                self.has_old_lists = true;
-                self.objects.put(&list, self.listed.encode()).await?;
-            }
+            self.put_bundle().await?;
             self.archive.uploads.record_uploaded();
             self.stored_ms.extend(moved);
             self.has_changed = false;
@@ -198,10 +189,8 @@ impl WatermarkList {
         if rt::now() >= self.cleanup_at && !self.listed.0.is_empty() {
             self.cleanup_at = rt::now() + self.archive.readback_interval();
             self.objects.verify_and_repair_keys().await?.inspect(log_damage);
-            if !has_bundles {
-                self.objects.put(&spare, self.listed.encode()).await?;
-            } else if self.has_old_lists && self.bundles_stored >= BUNDLES_BEFORE_CLEANUP {
-                self.has_old_lists = self.objects.delete(&[spare, list]).await.is_err();
+            if self.has_old_lists && self.bundles_stored >= BUNDLES_BEFORE_CLEANUP {
+                self.has_old_lists = self.objects.delete(&self.list_names()).await.is_err();
             }
             self.remove_superseded(round).await?;
         }

@@ -9,7 +9,6 @@ use crate::objects::{ObjectError, separate_damage};
 use futures_util::future::join_all;
 use meridian_archive::{ObjectName, Subject};
 use meridian_base::BackupId;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, BackupRecord, Command, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_runtime as rt;
@@ -107,7 +106,6 @@ async fn await_emptied(archive: &Archive, vault: &str) {
             .map(|it| it.id);
         // The probe reports a vault that is unavailable.
         if let Some(oldest) = oldest
-            && archive.node.feature_level().allows(Feature::VaultRecovery)
             && let Ok(copy) = archive.objects_of_copy(vault, oldest)
             && copy.list("meta").await.is_ok_and(|names| names.is_empty())
         {

@@ -19,7 +19,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ObjectName, Subject, TableMeta, Watermark};
 use meridian_base::BackupId;
 use meridian_control::copy_origin::CopyOrigin;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{BackupRecord, Command, RegionState, RunCommand};
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_replica::tasks::leader_tasks::NextTick;
@@ -79,7 +78,7 @@ impl RegionTask for Copier {
         self.vaults.reconcile(wanted, |vault| {
             Task::start_background(run_vault(Arc::clone(&self.archive), vault.clone()))
         });
-        if self.archive.node.feature_level().allows(Feature::VaultRecovery) {
+        if self.archive.node.control.global_state().is_supported() {
             self.audits.start_missing(self.archive.vault_names().map(str::to_owned), |vault| {
                 Task::start_background(checks::audit(Arc::clone(&self.archive), vault.clone()))
             });
@@ -245,8 +244,7 @@ async fn copy(archive: &Archive, vault: &str, backup: &BackupRecord) -> Result<(
         return Err(target.missing_object_error(name).into());
     }
     if !stored.contains(&meta_name) || unreadable.contains(&meta_name) {
-        let local_settings = CopyOrigin::of(backup)
-            .add_to_settings(meta.local_settings.clone(), archive.node.feature_level());
+        let local_settings = CopyOrigin::of(backup).add_to_settings(meta.local_settings.clone());
         target
             .put(&meta_name, TableMeta { at_ms: backup.at_ms, local_settings, ..meta }.encode())
             .await?;

@@ -1,7 +1,6 @@
 //! Why a node cannot use a vault.
 
 use crate::objects::ObjectError;
-use meridian_control::feature_level::NotFinalized;
 use meridian_replica::control::control_client::ProposalError;
 
 #[derive(Debug, thiserror::Error)]
@@ -16,8 +15,6 @@ pub enum VaultError {
     NoKey { node: u64, vault: String },
     #[error("this node has no archive: its configuration sets neither archive_dir nor archive_url")]
     NoArchive,
-    #[error("the vault no longer has the copy; {0}")]
-    Lost(#[from] NotFinalized),
     #[error(transparent)]
     Object(#[from] ObjectError),
     #[error(transparent)]

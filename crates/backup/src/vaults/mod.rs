@@ -25,7 +25,6 @@ use error::VaultError;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_archive::{ArchiveError, ObjectName, Subject};
 use meridian_base::{BackupId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{ArchiveOwner, BackupRecord, Command, RunCommand};
 use meridian_replica::control::control_client::ProposalError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +89,6 @@ impl Archive {
     }
 
     async fn record_loss(&self, vault: &str, backup: BackupId) -> Result<(), VaultError> {
-        self.node.feature_level().require(Feature::VaultRecovery)?;
         tracing::warn!(vault, backup = backup.0, "a vault no longer has the copy of a backup");
         let command = Command::Run(RunCommand::CopyLost { backup, vault: vault.to_owned() });
         match self.node.propose_to_region(&command).await {
@@ -170,7 +168,7 @@ async fn verify(copy: &Objects, at_ms: u64) -> Result<(), ObjectError> {
             with_items.push((stored_ms, *name));
         }
     }
-    // A release before 0.6.0 may have added a second data key, and planning may have needed only that one.
+    // A stored copy may have a second data key, and planning may have needed only that one.
     let key_ms = newest_key_ms(&stored);
     let oldest = with_items.into_iter().min().filter(|(stored_ms, _)| *stored_ms < key_ms);
     let Some((_, name)) = oldest else { return Ok(()) };

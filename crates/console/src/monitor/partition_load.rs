@@ -31,7 +31,7 @@ pub type TableLoad = BTreeMap<(u64, u64), ReplicaLoad>;
 pub struct PartitionLoads(Mutex<BTreeMap<(String, String), (Instant, TableLoad)>>);
 
 impl PartitionLoads {
-    /// Omits the nodes that are not ready, or whose release lacks the route.
+    /// Omits the nodes that are not ready, or do not respond.
     pub async fn read(
         &self,
         credentials: &Credentials,

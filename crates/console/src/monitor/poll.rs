@@ -104,8 +104,8 @@ pub async fn node(
     })
 }
 
-/// Returns `None` if the node is too old for the route, is down because of an injected fault, or refuses the
-/// credentials. Such a node still counts as reachable.
+/// Returns `None` if the node is down because of an injected fault, or refuses the credentials.
+/// Such a node still counts as reachable.
 async fn get_optional_route<R: Body>(
     client: &AdminClient,
     call: Call<R>,
@@ -115,7 +115,7 @@ async fn get_optional_route<R: Body>(
         return Ok(None);
     }
     match client.send(&call).await {
-        Err(CallError::Refused { status: 401 | 403 | 404 | 503, .. }) => Ok(None),
+        Err(CallError::Refused { status: 401 | 403 | 503, .. }) => Ok(None),
         other => Ok(Some(other?)),
     }
 }
@@ -179,8 +179,6 @@ pub async fn operations(credentials: &Credentials, urls: &[String]) -> Result<Op
         let response = client.send(&call).await;
         match response {
             Ok(operations) => return Ok(operations),
-            // The node is too old for the route.
-            Err(CallError::Refused { status: 404, .. }) => return Ok(Operations::default()),
             Err(error) => failure = error.into(),
         }
     }
@@ -214,13 +212,7 @@ pub async fn region(credentials: &Credentials, urls: &[String]) -> Result<Region
         let status = calls::status();
         let tables = calls::tables();
         let lag = calls::lag();
-        let regions = async {
-            match client.send(&calls::regions()).await {
-                // The node is too old for the route.
-                Err(CallError::Refused { status: 404, .. }) => Ok(Regions::default()),
-                other => other,
-            }
-        };
+        let regions = async { client.send(&calls::regions()).await };
         match tokio::try_join!(
             client.send(&status),
             client.send(&tables),

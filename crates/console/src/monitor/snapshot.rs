@@ -165,7 +165,7 @@ pub struct Partition {
     pub bytes: Option<u64>,
     pub is_asleep: bool,
     pub lacks_leader: bool,
-    /// The hash at which its range starts; empty from older releases.
+    /// The hash at which its range starts.
     pub start: String,
     pub is_splitting: bool,
     pub is_moving: bool,

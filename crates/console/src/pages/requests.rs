@@ -64,7 +64,7 @@ pub async fn page(visit: &PageRequest<'_>) -> Result<Page, Refusal> {
         section.card #latency data-live {
             h2 { "Latency by table" }
             @if !missing.is_empty() {
-                (widgets::notice(Tone::Warning, html! { "These nodes are not included, because they did not respond or run a release older than 0.4.0: " (missing.join(", ")) "." }))
+                (widgets::notice(Tone::Warning, html! { "These nodes are not included, because they did not respond: " (missing.join(", ")) "." }))
             }
             (tables(&nodes))
         }

@@ -43,10 +43,10 @@ pub struct PlanSettings {
     pub expires_copies: bool,
     pub restore_test: Option<Schedule>,
     pub overdue_after_ms: u64,
-    /// The names of removed plans to whose backups this plan's retention applies. Requires `Feature::PlanAdoption`.
+    /// The names of removed plans to whose backups this plan's retention applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopted: Vec<String>,
-    /// A paused plan changes nothing, but its backups still become overdue. Requires `Feature::VaultRecovery`.
+    /// A paused plan changes nothing, but its backups still become overdue.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,
 }
@@ -71,8 +71,7 @@ pub struct GlobalRuns {
     pub tagged_in: BTreeSet<String>,
     /// The scheduled time of the last complete backup in any region.
     pub completed_ms: u64,
-    /// The region that receives the table's writes, and when it last reported that. This and the next field require
-    /// `Feature::BackupCurrency`.
+    /// The region that receives the table's writes, and when it last reported that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writer: Option<(String, u64)>,
     /// The region that completed the last backup, and a summary of its backups.

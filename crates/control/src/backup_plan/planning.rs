@@ -15,7 +15,6 @@ mod due_backups;
 use super::Plan;
 use super::Retention;
 use super::{BackupSummary, GlobalRuns};
-use crate::feature_level::Feature;
 use crate::global::{GlobalState, PlanCommand, RegionRecord, RegionStatus, TableReport};
 use crate::region::{
     BackupKind, BackupRecord, Command, LocalChange, RegionState, RunCommand, ScheduledRun,
@@ -150,10 +149,6 @@ impl<'a> Planning<'a> {
         plan.settings.selector().selects(&table.name, is_tagged)
     }
 
-    fn has_backup_currency(&self) -> bool {
-        self.global.feature_level().allows(Feature::BackupCurrency)
-    }
-
     /// Whether this region backs a table up.
     fn is_responsible(&self, plan: &Plan, table: &TableRecord) -> bool {
         let Some(snapshot) = &table.global else { return true };
@@ -191,14 +186,11 @@ impl<'a> Planning<'a> {
         let ranked = complete.filter_map(|(name, _)| {
             let RegionRecord { status, id, .. } = self.global.regions().get(name)?;
             let is_preferred = plan.settings.region.as_ref() == Some(name);
-            // Earlier releases choose by name, and all regions must agree.
-            let by_writes = self.has_backup_currency().then(|| {
-                (
-                    !snapshot.write_region.is(name),
-                    writer.is_none_or(|(writer, _)| writer != name),
-                    id.number,
-                )
-            });
+            let by_writes = (
+                !snapshot.write_region.is(name),
+                writer.is_none_or(|(writer, _)| writer != name),
+                id.number,
+            );
             Some((
                 *status == RegionStatus::Lost,
                 !status.is_active(),
@@ -214,9 +206,7 @@ impl<'a> Planning<'a> {
     pub fn tables_without_write_region(&self) -> BTreeSet<TableId> {
         let plans =
             self.global.backup_plans().values().filter(|plan| plan.settings.region.is_none());
-        let tables = plans
-            .filter(|_| self.has_backup_currency())
-            .flat_map(|plan| self.selected_tables(plan));
+        let tables = plans.flat_map(|plan| self.selected_tables(plan));
         let lacks_write_region = |table: &&TableRecord| {
             table.strong().is_none() && table.write_region().is_some_and(|it| it.region.is_none())
         };
@@ -236,10 +226,7 @@ impl<'a> Planning<'a> {
     /// A summary of this region's backups of a table, if they include the newest backup of any region.
     fn backup_summary(&self, plan: &Plan, table: TableId) -> Option<BackupSummary> {
         let by_time = self.backups_of_plan(plan, table);
-        by_time
-            .keys()
-            .next_back()
-            .filter(|ms| self.has_backup_currency() && **ms >= self.completed_ms(plan, table))?;
+        by_time.keys().next_back().filter(|ms| **ms >= self.completed_ms(plan, table))?;
         let since_ms =
             by_time.iter().rfind(|(_, backup)| backup.follows_gap).map_or(0, |(ms, _)| *ms);
         let mut own = by_time.range(since_ms..).map(|(_, backup)| backup);
@@ -383,15 +370,16 @@ impl<'a> Planning<'a> {
             }
             let is_own = table.is_some_and(|table| self.is_responsible(plan, table));
             let later = self.superseding_backups(plan, id).filter(|_| !is_own);
+            // The hold covers the backups that another region's have superseded, and the last ones of a deleted table.
+            let is_held = later.is_some() || table.is_none() && plan.settings.retention.last > 0;
+            if is_held && self.global.keeps_old_backups() {
+                continue;
+            }
             let by_time = if later.is_some() { self.retained_backups(plan, id) } else { by_time };
             let Some(last_ms) = by_time.keys().next_back().copied() else { continue };
             let mut times_ms = BTreeSet::from_iter(by_time.keys().copied());
             let mut retention = plan.settings.retention;
             if table.is_none() && later.is_none() {
-                if retention.last > 0 && !self.has_backup_currency() {
-                    // Release 0.4.0 keeps these backups, and the upgrade can still be rolled back.
-                    continue;
-                }
                 // The backups of a deleted table age as if it had taken part in the later runs.
                 times_ms.extend(runs_ms.range(last_ms..));
             } else if !is_own {

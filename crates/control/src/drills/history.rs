@@ -4,14 +4,13 @@
 //!
 //! - It has at most [`RUNS_MAX`] runs, [`ROWS_MAX`] results of tables, and measurements of [`MEASURED_MAX`] tables for each region.
 //! - The newest measurement of a table outlasts the row and the run that it came from.
-//! - From feature level 5, only a later drill replaces the measurement of a drill. That of an outage in which the region
+//! - Only a later drill replaces the measurement of a drill. That of an outage in which the region
 //!   was marked Lost is replaced only by a drill or by another such outage.
 //!
 //! Tested below, and by `global/outages/tests.rs`.
 
 use super::lease::is_drill_id;
 use crate::collections::shared::Shared;
-use crate::feature_level::{Feature, FeatureLevel};
 use crate::outages;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,9 +111,10 @@ impl History {
         self.runs.iter().find(|run| run.id == id).map(|run| &**run)
     }
 
-    /// Adds a run, or replaces the one with its id.
-    pub(crate) fn record(&mut self, run: &Run, level: FeatureLevel, outages: &outages::History) {
-        self.measure(run, level, outages);
+    /// Adds a run, or replaces the one with its id. Without `keeps_drills`, any later run replaces the measurement of a
+    /// drill, which only the replay of old entries requires.
+    pub(crate) fn record(&mut self, run: &Run, keeps_drills: bool, outages: &outages::History) {
+        self.measure(run, keeps_drills, outages);
         self.runs.retain(|known| known.id != run.id);
         let index = self.runs.partition_point(|known| known.began_ms <= run.began_ms);
         self.runs.insert(index, Shared::new(run.clone()));
@@ -143,7 +143,7 @@ impl History {
         }
     }
 
-    fn measure(&mut self, run: &Run, level: FeatureLevel, outages: &outages::History) {
+    fn measure(&mut self, run: &Run, keeps_drills: bool, outages: &outages::History) {
         let Some(region) = run.lost_region().filter(|_| !run.tables.is_empty()) else { return };
         // An RTO that exceeds its limit, but has no `is_met`, is only an upper bound that results from a long probe
         // interval.
@@ -170,8 +170,7 @@ impl History {
         let mut drilled = BTreeSet::new();
         let mut failed_over = BTreeSet::new();
         for known in all.iter_mut().rev() {
-            let is_drill = level.allows(Feature::DrillEvidence) && is_drill_id(&known.run);
-            // Outages are recorded only from feature level 5.
+            let is_drill = keeps_drills && is_drill_id(&known.run);
             let is_failover = is_drill || outages.was_marked_lost(region, known.at_ms);
             known.tables.retain(|table, _| {
                 let is_newest = seen.len() < MEASURED_MAX && seen.insert(table.clone());
@@ -209,7 +208,7 @@ mod tests {
     }
 
     fn record(history: &mut History, run: &Run) {
-        history.record(run, FeatureLevel::LATEST, &outages::History::default());
+        history.record(run, true, &outages::History::default());
     }
 
     /// The measured RTOs, in the order of the tables' names.
@@ -269,13 +268,13 @@ mod tests {
         let kept = |history: &History| {
             Vec::from_iter(history.measured["a"].iter().filter_map(|it| it.tables["table-0000"].1))
         };
-        for (level, expected) in [(4, vec![3_u64]), (5, vec![1, 3])] {
+        for (keeps_drills, expected) in [(false, vec![3_u64]), (true, vec![1, 3])] {
             let mut history = History::default();
             for next in [drill(1), run(2, 0..1), run(3, 0..1)] {
-                history.record(&next, FeatureLevel(level), &outages::History::default());
+                history.record(&next, keeps_drills, &outages::History::default());
             }
             assert_eq!(kept(&history), expected);
-            history.record(&drill(4), FeatureLevel(level), &outages::History::default());
+            history.record(&drill(4), keeps_drills, &outages::History::default());
             assert_eq!(kept(&history), [4]);
         }
     }

@@ -62,7 +62,7 @@ pub struct Claims {
     /// The write regions that the operator has chosen for application tables, by table.
     #[serde(default)]
     pub write_regions: BTreeMap<String, String>,
-    /// The last observed write region and epoch of those tables. The journals of 0.4.0 do not record this.
+    /// The last observed write region and epoch of those tables. A stored journal may lack it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub seen_routes: BTreeMap<String, SeenRoute>,
     /// The only region that the scenario takes out of service.

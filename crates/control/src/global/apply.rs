@@ -9,9 +9,9 @@
 
 use super::{
     ClusterInfo, Command, CommandResult, Done, GlobalState, Handover, NodeRecord, Refusal,
-    RegionRecord, RegionStatus, Silence,
+    RegionRecord, RegionStatus, Silence, legacy,
 };
-use crate::feature_level::{Feature, FeatureLevel};
+use crate::feature_level::FeatureLevel;
 use crate::node::{NodeAddresses, NodeState};
 use crate::table_settings::table_route::RouteRefusal;
 use meridian_base::{LogIndex, NodeId, RegionId};
@@ -29,7 +29,7 @@ impl GlobalState {
         if !is_first_command && (self.cluster.is_none() || self.is_predecessor()) {
             return Err(Refusal::NotInitialised);
         }
-        if self.has_conditional_commands() && command.needs_precondition() {
+        if self.rules().has_fencing && command.needs_precondition() {
             return Err(Refusal::Unconditional);
         }
         // `Refound` replaces the whole state, so the previous state says nothing about the next one.
@@ -45,30 +45,19 @@ impl GlobalState {
     /// Executes a command, and then updates the routes and versions of the tables.
     fn execute_and_reconcile(&mut self, command: &Command) -> CommandResult {
         let tables = self.tables.clone();
-        let had_conditional_commands = self.has_conditional_commands();
+        let had_fencing = self.rules().has_fencing;
         let done = self.execute(command)?;
-        if self.has_conditional_commands() {
+        if self.rules().has_fencing {
             self.reconcile_routes();
             let is_new_group = matches!(command, Command::Refound { .. });
-            self.stamp_tables((had_conditional_commands && !is_new_group).then_some(&*tables));
+            self.stamp_tables((had_fencing && !is_new_group).then_some(&*tables));
         }
         Ok(done)
     }
 
     pub(super) fn execute(&mut self, command: &Command) -> CommandResult {
+        legacy::admit(self.feature_level, command)?;
         match command {
-            Command::If { .. }
-            | Command::ReplicaDrained { .. }
-            | Command::Share(_)
-            | Command::Release { .. }
-            | Command::CopyLifecycle { .. }
-            | Command::Operation(_)
-            | Command::CompleteMove { .. }
-            | Command::ShareReads { .. }
-                if !self.has_conditional_commands() =>
-            {
-                Err(Refusal::NotFinalized)
-            }
             Command::If { expected, commands } => self.execute_if(expected, commands),
             Command::Share(shares) => self.share(shares),
             Command::CopyLifecycle { node, lifecycle } => self.copy_lifecycle(*node, *lifecycle),
@@ -130,6 +119,10 @@ impl GlobalState {
             Command::RaiseFeatureLevel { level, confirmed } => {
                 self.raise_feature_level(*level, confirmed)
             }
+            Command::ReleaseOldBackups => {
+                self.has_backup_hold = false;
+                Ok(Done::Changed)
+            }
             Command::CompleteHandover(completion) => self.complete_handover(completion),
             Command::StartDrain(start) => self.start_drain(start),
             Command::InterruptDrain { region, expected_epoch } => {
@@ -175,9 +168,11 @@ impl GlobalState {
             if let Some(node) = self.members().find(|node| !confirmed.contains(node)) {
                 return Err(Refusal::Unconfirmed { node });
             }
-            self.feature_level = level;
             // A new cluster gets its level before it registers its first node.
-            self.has_safe_defaults |= self.nodes.is_empty() && level.allows(Feature::SafeDefaults);
+            let is_new = self.nodes.is_empty();
+            self.has_backup_hold |= !is_new && !self.is_supported() && level > FeatureLevel::FLOOR;
+            self.feature_level = level;
+            self.has_always_recorded_misses |= is_new && self.rules().records_misses;
         }
         Ok(Done::Changed)
     }
@@ -231,7 +226,7 @@ impl GlobalState {
         region.id.incarnation = incarnation;
         region.epoch += 1;
         let id = region.id;
-        // The region may have been removed before the feature level allowed recording its lost replicas.
+        // The entry that removed the region may not have recorded its lost replicas.
         self.record_lost_replicas(name);
         self.change_open_outage(name, |outage| outage.is_discarded = true);
         Ok(Done::Region(id))

@@ -2,7 +2,6 @@
 
 use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::backup_plan::{BackupSummary, GlobalRuns, Plan, PlanSettings};
-use crate::feature_level::Feature;
 use crate::stored;
 use meridian_base::TableId;
 use serde::{Deserialize, Serialize};
@@ -39,7 +38,7 @@ pub struct TableReport {
     pub is_tagged: bool,
     /// The scheduled time of a backup that the region has completed.
     pub completed_ms: Option<u64>,
-    /// When the region received a write. This and the next field require `Feature::BackupCurrency`.
+    /// When the region received a write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_ms: Option<u64>,
     /// A summary of the region's backups of the table, if they include the newest backup of any region.
@@ -53,9 +52,6 @@ impl GlobalState {
     }
 
     pub(super) fn change_plan(&mut self, command: &PlanCommand) -> CommandResult {
-        if !self.feature_level.allows(Feature::BackupPlans) {
-            return Err(Refusal::NotFinalized);
-        }
         match command {
             PlanCommand::Apply { name, expected_version, settings, id, at_ms } => {
                 let old = self.backup_plans.get(name);

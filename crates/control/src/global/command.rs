@@ -180,7 +180,6 @@ pub enum Command {
         table: TableId,
         limit: Option<RpoLimit>,
     },
-    /// Requires `Feature::StrongTables`.
     Strong {
         name: String,
         #[serde(with = "stored::id")]
@@ -189,29 +188,26 @@ pub enum Command {
         since_ms: u64,
         change: super::StrongChange,
     },
-    /// Requires `Feature::Handovers`.
     CompleteHandover(super::Completion),
-    /// Ends an attempt without moving traffic, unless it was completed. Requires `Feature::Handovers`.
+    /// Ends an attempt without moving traffic, unless it was completed.
     CancelHandover {
         region: String,
         handover_epoch: u64,
     },
     /// Advances the epoch of a Draining region, so that its evacuation cannot complete during the handover of an
-    /// abort. Requires `Feature::Handovers`.
+    /// abort.
     InterruptDrain {
         region: String,
         expected_epoch: u64,
     },
-    /// Removes the replicas and nodes of a Lost region, and advances its epoch. Requires `Feature::RegionRetirement`.
+    /// Removes the replicas and nodes of a Lost region, and advances its epoch.
     RetireRegion {
         region: String,
         expected_epoch: u64,
         at_ms: u64,
     },
-    /// Requires `Feature::Handovers`.
     StartDrain(super::DrainStart),
-    /// Applies all commands or none, and returns the result of the first. This and the following commands require
-    /// `Feature::Fencing`.
+    /// Applies all commands or none, and returns the result of the first.
     If {
         expected: Vec<super::Expected>,
         commands: Vec<Command>,
@@ -244,37 +240,32 @@ pub enum Command {
         name: String,
         share: Option<ReadShare>,
     },
-    /// Requires `Feature::Drills`.
     Drill(Box<super::DrillCommand>),
-    /// Requires `Feature::BackupPlans`.
     BackupPlan(super::PlanCommand),
-    /// Sets or removes a recovery objective. Requires `Feature::Objectives`.
+    /// Sets or removes a recovery objective.
     Objective {
         name: String,
         objective: Option<Box<super::RecoveryObjective>>,
     },
-    /// Creates an objective, or adds its tables to the one of that name. Requires `Feature::Protection`.
+    /// Creates an objective, or adds its tables to the one of that name.
     ExtendObjective {
         name: String,
         objective: Box<super::RecoveryObjective>,
     },
-    /// Requires `Feature::Delivery`.
     Trigger {
         name: String,
         change: Box<super::TriggerChange>,
     },
-    /// Copies the route that a table has retained in `region` to its new global record. Requires `Feature::RetainedRoutes`.
+    /// Copies the route that a table has retained in `region` to its new global record.
     RestoreRoute {
         name: String,
         region: String,
         route: RetainedRoute,
     },
-    /// This and the next command require `Feature::Succession`.
     Settings(super::SettingsCommand),
     Deliveries(super::DeliveryReport),
-    /// Requires `Feature::SwapPredecessors`.
     InheritProgress(super::ProgressInheritance),
-    /// Marks a region Lost under the `auto` policy. This and the next command require `Feature::AutomaticLosses`.
+    /// Marks a region Lost under the `auto` policy.
     MarkLostAutomatically {
         region: String,
         expected_epoch: u64,
@@ -286,13 +277,14 @@ pub enum Command {
         region: String,
         expected_epoch: u64,
     },
-    /// Makes a region a witness, or a data region again. Requires `Feature::WitnessRole`.
+    /// Makes a region a witness, or a data region again.
     SetWitness {
         region: String,
         is_witness: bool,
     },
-    /// Requires `Feature::OutageRecords`.
     Outage(Box<super::OutageCommand>),
+    /// Ends the hold of [`GlobalState::keeps_old_backups`]. It is refused below level 6.
+    ReleaseOldBackups,
 }
 
 stored::stored!(Command);

@@ -7,11 +7,11 @@
 //!
 //! Tested below.
 
+use super::legacy::Rules;
 use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::collections::shared::Shared;
 use crate::drills::history::{self, History, Run};
 use crate::drills::lease::{Claims, Lease, Terms, Undo};
-use crate::feature_level::{Feature, FeatureLevel};
 use crate::outages;
 use serde::{Deserialize, Serialize};
 
@@ -98,7 +98,7 @@ impl Drills {
         &mut self,
         command: &DrillCommand,
         revision_now: u64,
-        level: FeatureLevel,
+        rules: Rules,
         outages: &outages::History,
     ) -> Result<(), Refusal> {
         match command {
@@ -135,7 +135,7 @@ impl Drills {
                 lease.undo = Some(Undo::default());
                 let run = undone_run(lease, cause, *at_ms);
                 if self.history.run(id).is_none() {
-                    self.history.record(&run, level, outages);
+                    self.history.record(&run, rules.keeps_drill_evidence, outages);
                 }
             }
             DrillCommand::Amend { id, revision, claims, remarks, is_deleting } => {
@@ -163,7 +163,9 @@ impl Drills {
                 }
                 self.end();
             }
-            DrillCommand::Record(run) => self.history.record(run, level, outages),
+            DrillCommand::Record(run) => {
+                self.history.record(run, rules.keeps_drill_evidence, outages);
+            }
         }
         Ok(())
     }
@@ -192,11 +194,9 @@ impl GlobalState {
     }
 
     pub(super) fn change_drills(&mut self, command: &DrillCommand) -> CommandResult {
-        if !self.feature_level.allows(Feature::Drills) {
-            return Err(Refusal::NotFinalized);
-        }
         let revision = self.revision();
-        self.drills.apply(command, revision, self.feature_level, &self.outages)?;
+        let rules = self.rules();
+        self.drills.apply(command, revision, rules, &self.outages)?;
         Ok(Done::Changed)
     }
 }
@@ -204,6 +204,7 @@ impl GlobalState {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::feature_level::FeatureLevel;
     use crate::global::Command;
     use crate::global::tests::Cluster;
     use serde_json::Value;
@@ -229,9 +230,7 @@ mod tests {
 
     fn leased() -> Cluster {
         let mut cluster = Cluster::of(&["a", "b"], 1);
-        cluster.finalize(FeatureLevel(3));
-        assert_eq!(cluster.refused(acquire("one")), Refusal::NotFinalized);
-        cluster.finalize(FeatureLevel(4));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.done(acquire("one"));
         cluster
     }

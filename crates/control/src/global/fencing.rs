@@ -2,14 +2,13 @@
 //!
 //! # Invariants
 //!
-//! - With `Feature::Fencing`, a command that is derived from a table's record takes effect only on that record.
+//! - A command that is derived from a table's record takes effect only on that record.
 //! - A table's version and a replica's generation are revisions, so neither recurs when a record is created again.
 //!
 //! Tested by `planner/fencing_tests.rs`.
 
 use super::{Command, CommandResult, Done, GlobalState, GlobalTable, Refusal};
 use crate::collections::shared_map::SharedMap;
-use crate::feature_level::Feature;
 use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
@@ -43,21 +42,14 @@ impl Command {
 }
 
 impl GlobalState {
-    pub fn has_conditional_commands(&self) -> bool {
-        self.feature_level.allows(Feature::Fencing)
-    }
-
     /// The precondition that a table's record is the same as in this state. It never holds if there is no such record.
     pub fn table_version_precondition(&self, name: &str) -> Expected {
         let version = self.tables.get(name).map_or(0, |table| table.version);
         Expected::Table { name: name.to_owned(), version }
     }
 
-    /// Makes a command conditional on this state's record of a table, if the feature level has conditional commands.
+    /// Makes a command conditional on this state's record of a table.
     pub fn if_table_unchanged(&self, name: &str, command: Command) -> Command {
-        if !self.has_conditional_commands() {
-            return command;
-        }
         Command::If {
             expected: vec![self.table_version_precondition(name)],
             commands: vec![command],

@@ -19,6 +19,7 @@ mod drills;
 pub mod failover;
 mod fencing;
 mod invariants;
+mod legacy;
 mod nodes;
 mod objectives;
 #[cfg(test)]
@@ -87,10 +88,10 @@ pub struct RegionRecord {
     /// Changes to this field do not advance `epoch`.
     #[serde(default, skip_serializing_if = "Handover::is_unused")]
     pub handover: Handover,
-    /// Set while the region is Lost or Recovering because of the `auto` policy. Requires `Feature::AutomaticLosses`.
+    /// Set while the region is Lost or Recovering because of the `auto` policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub automatic_loss: Option<AutomaticLoss>,
-    /// A witness votes, but serves no clients. Changes do not advance `epoch`. Requires `Feature::WitnessRole`.
+    /// A witness votes, but serves no clients. Changes do not advance `epoch`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
 }
@@ -151,31 +152,30 @@ pub struct GlobalTable {
     pub definition: TableDefinition,
     /// The replicas, by region name.
     pub replicas: BTreeMap<String, Replica>,
-    /// The regions whose replicas were removed. The others may still have replication cursors for them.
+    /// The regions whose replicas were removed. It is part of the stored state, but no decision depends on it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_replicas: BTreeSet<String>,
-    /// Increases with every change of this record. With `Feature::Fencing` it is the revision of the last change.
+    /// The revision of the last change of this record.
     pub version: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpo_limit: Option<RpoLimit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strong: Option<Strong>,
-    /// By region number, the revision that added each asynchronous replica; 0 if that preceded `Feature::Fencing`.
+    /// By region number, the revision that added each asynchronous replica; 0 if that revision was not recorded.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<u16, u64>,
     /// The Deleting replicas whose writes have all reached the other replicas. This decision is final.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<String>,
-    /// The Deleting replicas that were never complete. Requires `Feature::Takeovers`.
+    /// The Deleting replicas that were never complete.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfilled: BTreeSet<String>,
-    /// The revision at which each region's replica last became Active after a backfill. Requires `Feature::Takeovers`.
+    /// The revision at which each region's replica last became Active after a backfill.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub activations: BTreeMap<String, u64>,
     #[serde(default, skip_serializing_if = "WriteRegion::is_unused")]
     pub write_region: WriteRegion,
-    /// The write regions that failovers and evacuations have replaced, the oldest first. Requires
-    /// `Feature::FormerWriteRegions`.
+    /// The write regions that failovers and evacuations have replaced, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_write_regions: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -230,10 +230,13 @@ pub struct GlobalState {
     /// What this group has inherited from the groups that it replaces.
     #[serde(default, skip_serializing_if = "Predecessors::is_none")]
     pub(crate) predecessors: Predecessors,
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
+    #[serde(default, skip_serializing_if = "stored::is_default")]
     pub(crate) feature_level: FeatureLevel,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_safe_defaults: bool,
+    #[serde(rename = "has_safe_defaults", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_always_recorded_misses: bool,
+    /// See [`GlobalState::keeps_old_backups`]. It is never set at [`FeatureLevel::FLOOR`] or below.
+    #[serde(rename = "keeps_old_backups", default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_backup_hold: bool,
     /// For each region, the number of its last request to share a table that this group has granted or refused.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) decided_shares: BTreeMap<String, u64>,
@@ -262,7 +265,7 @@ fn is_unused(identities: &Identities) -> bool {
 
 impl Stored for GlobalState {
     fn encode(&self) -> Vec<u8> {
-        let version = if !self.feature_level.is_baseline() {
+        let version = if self.feature_level != FeatureLevel::default() {
             stored::WITH_FEATURE_LEVEL
         } else if self.identities.is_unused() {
             stored::FORMAT_VERSION
@@ -297,10 +300,21 @@ impl GlobalState {
         self.feature_level
     }
 
-    /// Whether the cluster was created with [`Feature::SafeDefaults`](crate::feature_level::Feature). It then has
-    /// no earlier clients that the stricter defaults could break.
-    pub fn has_safe_defaults(&self) -> bool {
-        self.has_safe_defaults
+    /// Whether the state has reached [`FeatureLevel::FLOOR`]. An empty state has not, nor has one that is still replaying
+    /// the entries that precede the raise.
+    pub fn is_supported(&self) -> bool {
+        self.feature_level >= FeatureLevel::FLOOR
+    }
+
+    /// Whether the backups and histories that did not expire before an upgrade must still be kept. Raising an existing
+    /// cluster from below [`FeatureLevel::FLOOR`] begins this hold, and [`Command::ReleaseOldBackups`] ends it.
+    pub fn keeps_old_backups(&self) -> bool {
+        self.has_backup_hold || !self.is_supported()
+    }
+
+    /// Whether partitions have recorded the writes that their history misses since the cluster was created.
+    pub fn has_always_recorded_misses(&self) -> bool {
+        self.has_always_recorded_misses
     }
 
     /// The regions, by name.

@@ -8,7 +8,6 @@
 //! Tested below.
 
 use super::{CommandResult, Done, GlobalState, Refusal};
-use crate::feature_level::Feature;
 use crate::region::TableRecord;
 use crate::table_selector::{ENTRIES_MAX, SELECTOR_BYTES_MAX, TableSelector, Tags};
 use serde::{Deserialize, Serialize};
@@ -63,9 +62,6 @@ impl GlobalState {
         name: &str,
         addition: &RecoveryObjective,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::Protection) {
-            return Err(Refusal::NotFinalized);
-        }
         let mut extended = addition.clone();
         if let Some(known) = self.objectives.get(name) {
             extended.tables.clone_from(&known.tables);
@@ -86,9 +82,6 @@ impl GlobalState {
         name: &str,
         objective: Option<&RecoveryObjective>,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::Objectives) {
-            return Err(Refusal::NotFinalized);
-        }
         let Some(objective) = objective else {
             self.objectives.remove(name);
             return Ok(Done::Changed);
@@ -125,11 +118,9 @@ mod tests {
     }
 
     #[test]
-    fn objectives_need_the_level_and_are_bounded() {
+    fn objectives_are_bounded() {
         let mut cluster = Cluster::of(&["a"], 1);
-        cluster.finalize(FeatureLevel(3));
-        assert_eq!(cluster.refused(set("0", 1)), Refusal::NotFinalized);
-        cluster.finalize(FeatureLevel(4));
+        cluster.finalize(FeatureLevel::FLOOR);
         for number in 0..OBJECTIVES_MAX {
             cluster.done(set(&number.to_string(), 1));
         }
@@ -143,7 +134,7 @@ mod tests {
     #[test]
     fn objectives_outlast_a_snapshot_and_the_replacement_of_the_group() {
         let mut cluster = Cluster::of(&["a"], 1);
-        cluster.finalize(FeatureLevel(4));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.done(set("gold", 5000));
         let stored = GlobalState::decode(&cluster.state.encode()).unwrap();
         let mut successor = Cluster { state: GlobalState::new() };
@@ -163,9 +154,7 @@ mod tests {
     #[test]
     fn an_extension_keeps_the_tables_and_the_limits() {
         let mut cluster = Cluster::of(&["a"], 1);
-        cluster.finalize(FeatureLevel(4));
-        assert_eq!(cluster.refused(extend("one", 1)), Refusal::NotFinalized);
-        cluster.finalize(FeatureLevel(5));
+        cluster.finalize(FeatureLevel::FLOOR);
         for table in ["one", "two", "one"] {
             cluster.done(extend(table, 1));
         }

@@ -28,7 +28,7 @@ fn cluster() -> Cluster {
         at_ms: 1,
     });
     cluster.done(Command::AddReplica { name: name(), region: "a".into(), at_ms: 1 });
-    cluster.finalize(FeatureLevel::LATEST);
+    cluster.finalize(FeatureLevel::FLOOR);
     cluster
 }
 

@@ -67,8 +67,7 @@ pub struct TableMove {
     pub tables: BTreeSet<String>,
     /// The new write region; `None` if every region is to write.
     pub to: Option<String>,
-    /// Whether an evacuation moves the tables, so that they remember their write region. Requires
-    /// `Feature::FormerWriteRegions`.
+    /// Whether an evacuation moves the tables, so that they remember their write region.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
 }

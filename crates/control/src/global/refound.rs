@@ -10,7 +10,6 @@
 //! Tested by `global/tests.rs`.
 
 use super::{Command, CommandResult, Done, GlobalState, Refusal};
-use crate::feature_level::Feature;
 use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
 
@@ -57,8 +56,7 @@ impl GlobalState {
     }
 
     /// The first command of the next group. Its revision also depends on the time, so that it exceeds that of a competing
-    /// group, however often that group was replaced. Regions refuse the commands of a lower revision. This applies at every
-    /// feature level, because the competing group may have finalized an upgrade.
+    /// group, however often that group was replaced. Regions refuse the commands of a lower revision.
     pub fn refound_command(&self, now_ms: u64) -> Command {
         let mut state = Box::new(self.clone());
         let revision = &mut state.predecessors.revision;
@@ -86,9 +84,10 @@ impl GlobalState {
             region_number: highest.saturating_add(UNKNOWN_REGIONS_MAX),
             is_shown: false,
         };
+        let rules = self.rules();
         for region in self.regions.values_mut() {
             region.epoch = region.epoch.saturating_add(UNKNOWN_CHANGES_MAX);
-            if self.feature_level.allows(Feature::Handovers) {
+            if rules.has_handovers {
                 region.handover.epoch = region.handover.epoch.saturating_add(UNKNOWN_CHANGES_MAX);
             }
         }

@@ -56,7 +56,7 @@ impl Cluster {
         self.answer(&Command::SetRegionState { region, to, expected_epoch, at_ms: 9 })
     }
 
-    /// Adds a global table with an Active replica in each of the regions. It must precede `Feature::Fencing`.
+    /// Adds a global table with an Active replica in each of the regions. It must precede [`Cluster::finalize`].
     pub(crate) fn add_table(&mut self, name: &str, regions: &[&str]) {
         self.done(Command::CreateGlobalTable {
             name: name.to_owned(),
@@ -309,7 +309,7 @@ fn a_table_becomes_global_and_single_again() {
 }
 
 #[test]
-fn an_rpo_limit_needs_its_feature_level_and_ends_with_the_last_other_replica() {
+fn an_rpo_limit_ends_with_the_last_other_replica() {
     let [a, b, _] = REGIONS;
     let mut cluster = Cluster::of(&REGIONS, 1);
     let set = |id, limit| Command::SetRpoLimit { name: "t".to_owned(), table: TableId(id), limit };
@@ -317,21 +317,19 @@ fn an_rpo_limit_needs_its_feature_level_and_ends_with_the_last_other_replica() {
     for (kind, region) in [("create", a), ("add", b), ("active", b)] {
         cluster.done(table(kind, region));
     }
-    assert_eq!(cluster.refused(set(7, limit)), Refusal::NotFinalized);
-    let level = FeatureLevel(2);
-    let confirmed = cluster.state.members().collect();
-    cluster.done(Command::RaiseFeatureLevel { level, confirmed });
+    cluster.finalize(FeatureLevel::FLOOR);
     assert_eq!(cluster.refused(set(8, limit)), Refusal::TableNotFound);
-    assert_eq!(cluster.done(set(7, limit)), Done::Version(4));
-    assert_eq!(cluster.done(set(7, limit)), Done::Version(4));
+    cluster.done(set(7, limit));
+    let version = cluster.state.tables()["t"].version;
+    assert_eq!(cluster.done(set(7, limit)), Done::Version(version));
     assert_eq!(cluster.state.tables()["t"].snapshot().rpo_limit, limit);
     assert_eq!(GlobalState::decode(&cluster.state.encode()).as_ref(), Ok(&cluster.state));
 
     for (kind, region) in [("remove", b), ("removed", b)] {
-        cluster.done(table(kind, region));
+        cluster.done(cluster.state.if_table_unchanged("t", table(kind, region)));
     }
     assert_eq!(cluster.refused(set(7, limit)), Refusal::TableNotFound);
-    cluster.done(table("create", a));
+    cluster.done(Command::If { expected: Vec::new(), commands: vec![table("create", a)] });
     assert_eq!(cluster.state.tables()["t"].rpo_limit, None);
 }
 
@@ -490,10 +488,10 @@ fn the_feature_level_rises_only_with_every_member_and_never_falls() {
         level,
         confirmed: nodes.iter().copied().map(NodeId).collect(),
     };
-    let refusal = cluster.refused(raise(FeatureLevel(2), &[1, 2]));
+    let refusal = cluster.refused(raise(FeatureLevel::LATEST, &[1, 2]));
     assert_eq!(refusal, Refusal::Unconfirmed { node: NodeId(3) });
     cluster.done(Command::RemoveNode { node: NodeId(3), replaced_by: None });
-    cluster.done(raise(FeatureLevel(2), &[1, 2]));
-    cluster.done(raise(FeatureLevel::BASELINE, &[1, 2]));
-    assert_eq!(cluster.state.feature_level(), FeatureLevel(2));
+    cluster.done(raise(FeatureLevel::LATEST, &[1, 2]));
+    cluster.done(raise(FeatureLevel::FLOOR, &[1, 2]));
+    assert_eq!(cluster.state.feature_level(), FeatureLevel::LATEST);
 }

@@ -2,7 +2,6 @@
 
 use super::{CommandResult, Done, GlobalState, Refusal};
 use crate::collections::shared::Shared;
-use crate::feature_level::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -58,9 +57,6 @@ impl GlobalState {
     }
 
     pub(super) fn change_trigger(&mut self, name: &str, change: &TriggerChange) -> CommandResult {
-        if !self.feature_level.allows(Feature::Delivery) {
-            return Err(Refusal::NotFinalized);
-        }
         let revision = self.revision();
         let is_full = self.triggers.len() >= TRIGGERS_MAX;
         match (change.clone(), self.triggers.get_mut(name)) {

@@ -19,7 +19,6 @@ pub struct ProbeHealth {
     pub degraded_ms: Option<u64>,
     pub is_target: bool,
     pub lag_ms: BTreeMap<String, u64>,
-    /// Absent before release 0.6.0.
     pub currency: Option<ProbeCurrency>,
 }
 

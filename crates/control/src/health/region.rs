@@ -6,8 +6,7 @@
 //!
 //! - A region is degraded only if most of its reporting nodes agree, and each of them reaches at least half of its
 //!   nodes.
-//! - A node without a report, such as one of an earlier release, neither degrades its region nor qualifies it as a
-//!   target.
+//! - A node without a report neither degrades its region nor qualifies it as a target.
 //!
 //! Tested below.
 

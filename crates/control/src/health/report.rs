@@ -124,7 +124,7 @@ pub struct NodeReport {
     pub degradation: Option<Impairment>,
     /// The greatest replication lag from each region that this node receives changes from.
     pub lag_ms: BTreeMap<String, u64>,
-    /// The names of its named keys. Releases up to 0.4.0 neither send nor read them.
+    /// The names of its named keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub named_keys: Option<Vec<String>>,
 }

@@ -17,8 +17,7 @@ pub enum Change {
         from: Sealed,
         to: Sealed,
     },
-    /// Replaces an identity key that can no longer be unwrapped, and removes all access keys. Requires
-    /// `Feature::IdentityReset`.
+    /// Replaces an identity key that can no longer be unwrapped, and removes all access keys.
     Reset {
         from: Sealed,
         to: Sealed,

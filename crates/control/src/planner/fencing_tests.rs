@@ -1,17 +1,15 @@
-//! The rules of `Feature::Fencing` that the model check in `tests/model` does not cover.
+//! The rules of conditional commands that the model check in `tests/model` does not cover.
 
 use super::model::{LIVE, Model};
-use super::{Limits, ReadyReplicas, global_members, region_members, replica_steps};
+use super::{Limits, global_members, region_members};
 use crate::feature_level::FeatureLevel;
-use crate::global::operations::{Executor, OperationCommand, Outcome};
 use crate::global::tests::{Cluster, REGIONS};
-use crate::global::{Command, Refusal, Shares};
+use crate::global::{Command, Refusal};
 use crate::node::{Intent, Lifecycle, NodeState};
 use crate::region;
 use crate::region::tests::{Region, addresses, create, definition, placed};
-use crate::stored::Stored;
 use crate::table::ReplicaStatus;
-use meridian_base::{NodeId, RegionId, TableId};
+use meridian_base::{NodeId, TableId};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NODE: NodeId = NodeId(1);
@@ -52,13 +50,12 @@ fn intend(intent: Intent, expected_version: u64) -> region::Command {
     region::Command::SetIntent { node: NODE, expected_version, intent, at_ms: 1 }
 }
 
-/// At level 2, the first region's table began to get a replica in the second.
-fn cluster(level: u32) -> Cluster {
+/// Before generations were recorded, the first region's table began to get a replica in the second.
+fn cluster() -> Cluster {
     let mut cluster = Cluster::of(&REGIONS, 1);
-    cluster.finalize(FeatureLevel(2));
     cluster.done(record());
     cluster.done(add(1));
-    cluster.finalize(FeatureLevel(level));
+    cluster.finalize(FeatureLevel::FLOOR);
     cluster
 }
 
@@ -67,8 +64,8 @@ fn change(cluster: &mut Cluster, command: Command) {
 }
 
 #[test]
-fn the_global_group_refuses_unconditional_commands_from_level_3() {
-    let mut cluster = cluster(3);
+fn the_global_group_refuses_unconditional_commands() {
+    let mut cluster = cluster();
     for command in [
         record(),
         add(2),
@@ -91,7 +88,7 @@ fn a_region_refuses_unconditional_commands_from_its_first_fence() {
     region.done(create("t", placed(1, &[1])));
     let table = region.state.tables()["t"].id;
     let unfenced = region.state.clone();
-    region.done(region::Command::Fence.derived_from(&cluster(3).state));
+    region.done(region::Command::Fence.derived_from(&cluster().state));
     for command in [
         region::Command::SetGlobal { table, global: None },
         region::Command::DeleteTable { name: "t".into(), force: true, backup: None },
@@ -119,47 +116,12 @@ fn a_request_to_share_prevents_a_deletion_even_before_the_first_fence() {
 #[test]
 fn a_conditional_command_applies_all_of_its_parts_or_none() {
     let both = Command::If { expected: Vec::new(), commands: vec![add(2), remove(0)] };
-    assert_eq!(cluster(3).refused(both), Refusal::LastReplica);
-}
-
-#[test]
-fn nothing_new_is_accepted_proposed_or_stored_below_level_3() {
-    let mut cluster = cluster(2);
-    let executor = Executor::default();
-    let outcome = Outcome::Completed;
-    for command in [
-        Command::If { expected: Vec::new(), commands: vec![add(2)] },
-        drained(1),
-        Command::Share(Shares { region: RegionId::new(1), followed: 1, requests: Vec::new() }),
-        release(),
-        copy(Intent::Draining, 1),
-        Command::Operation(OperationCommand::End { executor, outcome, at_ms: 1 }),
-    ] {
-        assert_eq!(cluster.refused(command), Refusal::NotFinalized);
-    }
-    let mut region = Region::with_nodes(2);
-    region.done(create("t", placed(1, &[1])));
-    let failed = Command::ReplicaFailed { name: "t".into(), region: REGIONS[1].into(), at_ms: 5 };
-    let steps = replica_steps(&cluster.state, &region.state, &ReadyReplicas::default(), 5);
-    assert_eq!(steps, [super::ReplicaStep::Global(failed)]);
-
-    let table = region.state.tables()["t"].id;
-    let global = Some(cluster.state.tables()["t"].snapshot());
-    region.done(region::Command::SetGlobal { table, global }.derived_from(&cluster.state));
-    region.done(region::Command::DrainNode { node: NODE });
-    cluster.done(Command::DrainNode { node: NODE, drain: true });
-    let stored =
-        String::from_utf8([cluster.state.encode(), region.state.encode()].concat()).unwrap();
-    for field in
-        ["generations", "drained", "shar", "operations", "lifecycle", "followed", "declined"]
-    {
-        assert!(!stored.contains(field), "{field} in {stored}");
-    }
+    assert_eq!(cluster().refused(both), Refusal::LastReplica);
 }
 
 #[test]
 fn existing_replicas_get_generation_0_and_later_ones_their_revision() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster();
     assert_eq!(cluster.state.tables()["t"].version, cluster.state.revision());
     change(&mut cluster, add(2));
     let added = cluster.state.revision();
@@ -172,7 +134,7 @@ fn existing_replicas_get_generation_0_and_later_ones_their_revision() {
 
 #[test]
 fn a_new_global_group_renews_the_generations_of_creating_replicas() {
-    let mut next = Cluster { state: cluster(3).state.for_successor() };
+    let mut next = Cluster { state: cluster().state.for_successor() };
     next.done(next.state.refound_command(0));
     let renewed = BTreeMap::from([(1, 0), (2, next.state.revision())]);
     assert_eq!(next.state.tables()["t"].generations, renewed);
@@ -180,9 +142,9 @@ fn a_new_global_group_renews_the_generations_of_creating_replicas() {
 
 #[test]
 fn without_the_last_active_replica_all_but_the_drained_ones_stay() {
-    use ReplicaStatus::{Active, Deleting};
-    for (is_drained, status) in [(false, Active), (true, Deleting)] {
-        let mut cluster = cluster(3);
+    use ReplicaStatus::{Creating, Deleting};
+    for (is_drained, status) in [(false, Creating), (true, Deleting)] {
+        let mut cluster = cluster();
         change(&mut cluster, add(2));
         change(&mut cluster, remove(1));
         if is_drained {
@@ -191,14 +153,14 @@ fn without_the_last_active_replica_all_but_the_drained_ones_stay() {
         let missing = cluster.state.replica_removal_command("t", REGIONS[0]);
         change(&mut cluster, missing);
         let statuses = REGIONS.map(|region| cluster.state.tables()["t"].status_in(region));
-        assert_eq!(statuses, [None, Some(status), Some(Active)]);
+        assert_eq!(statuses, [None, Some(status), Some(Creating)]);
     }
 }
 
 #[test]
 fn a_drain_survives_a_lost_log_in_both_groups() {
     for order in [[0, 1], [1, 0]] {
-        let mut cluster = cluster(3);
+        let mut cluster = cluster();
         let mut region = Region::with_nodes(2);
         let node = NODE;
         let loss = 7;
@@ -220,7 +182,7 @@ fn a_drain_survives_a_lost_log_in_both_groups() {
 
 #[test]
 fn a_lifecycle_and_its_copy_only_advance() {
-    let mut cluster = cluster(3);
+    let mut cluster = cluster();
     let mut region = Region::with_nodes(2);
     region.done(intend(Intent::Draining, 0));
     let draining = region.state.nodes()[&NODE].lifecycle();
@@ -242,7 +204,7 @@ fn a_lifecycle_and_its_copy_only_advance() {
 #[test]
 fn without_a_spare_node_a_drain_keeps_replicas_and_votes_but_a_removal_does_not() {
     for (intent, keeps) in [(Intent::Draining, true), (Intent::Removing, false)] {
-        let mut cluster = cluster(3);
+        let mut cluster = cluster();
         let mut model = Model::with_nodes(3);
         model.create("t", 2).unwrap();
         model.converge();

@@ -35,7 +35,6 @@ mod repair;
 #[cfg(test)]
 mod replica_tests;
 mod replicas;
-mod stale_records;
 #[cfg(test)]
 mod stall_tests;
 mod stalls;

@@ -1,4 +1,4 @@
-//! A global table's life over two regions, driven only by [`replica_steps`], mostly below feature level 3.
+//! A global table's life over two regions, driven only by [`replica_steps`].
 
 use super::*;
 use crate::feature_level::FeatureLevel;
@@ -30,8 +30,15 @@ impl Pair {
             region: REGIONS[0].to_owned(),
             at_ms: 1,
         });
+        global.finalize(FeatureLevel::FLOOR);
         let region = Region::with_nodes(1);
-        Pair { global, region, ready_replicas: ReadyReplicas::default() }
+        let mut pair = Pair { global, region, ready_replicas: ReadyReplicas::default() };
+        assert_eq!(pair.run(), 1, "the first fence");
+        pair
+    }
+
+    fn change(&mut self, command: global::Command) {
+        self.global.done(global::Command::If { expected: Vec::new(), commands: vec![command] });
     }
 
     fn steps(&self) -> Vec<ReplicaStep> {
@@ -54,7 +61,7 @@ impl Pair {
                     {
                         (**definition, *forced, *snapshot) = (wanted, Some(table), Some(global));
                     }
-                    self.region.done(command);
+                    self.region.done(command.derived_from(&self.global.state));
                 }
                 ReplicaStep::Region(command) => {
                     self.region.done(command.derived_from(&self.global.state));
@@ -68,13 +75,13 @@ impl Pair {
     fn add(&mut self) {
         let name = "orders".to_owned();
         let region = HERE.to_owned();
-        self.global.done(global::Command::AddReplica { name, region, at_ms: 2 });
+        self.change(global::Command::AddReplica { name, region, at_ms: 2 });
     }
 
     fn remove(&mut self) {
         let name = "orders".to_owned();
         let region = HERE.to_owned();
-        self.global.done(global::Command::RemoveReplica { name, region, at_ms: 3 });
+        self.change(global::Command::RemoveReplica { name, region, at_ms: 3 });
     }
 
     fn status(&self) -> Option<ReplicaStatus> {
@@ -121,7 +128,7 @@ fn a_replica_is_made_filled_followed_and_removed() {
     assert_eq!(pair.run(), 1, "shown as leaving, and then waits for the other regions");
     assert_ne!(pair.region.state.tables()["orders"].status, TableStatus::Deleting);
     pair.ready_replicas.drained = pair.proof();
-    assert_eq!(pair.run(), 1, "deleted, and then waits for the nodes");
+    assert_eq!(pair.run(), 3, "recorded as drained and deleted, and then waits for the nodes");
     pair.region.done(region::Command::TableGone { table: ORDERS });
     assert_eq!((pair.run(), pair.status()), (1, None));
     assert!(pair.region.state.tables().is_empty());
@@ -137,7 +144,7 @@ fn a_proof_does_not_cover_a_replica_that_was_added_after_it() {
     pair.ready_replicas.drained = pair.proof();
     let name = "orders".to_owned();
     let region = REGIONS[2].to_owned();
-    pair.global.done(global::Command::AddReplica { name, region, at_ms: 4 });
+    pair.change(global::Command::AddReplica { name, region, at_ms: 4 });
     pair.run();
     assert_eq!(pair.region.state.tables()["orders"].status, TableStatus::Active);
     pair.ready_replicas.drained = pair.proof();
@@ -151,7 +158,7 @@ fn another_table_of_that_name_stays_and_the_replica_fails() {
     pair.region.done(create("orders", placed(1, &[1])));
     let own = pair.region.state.tables()["orders"].clone();
     pair.add();
-    assert_eq!((pair.run(), pair.status()), (1, Some(ReplicaStatus::CreationFailed)));
+    assert_eq!((pair.run(), pair.status()), (2, Some(ReplicaStatus::CreationFailed)));
     pair.remove();
     pair.run();
     assert_eq!((pair.status(), pair.region.state.tables().get("orders")), (None, Some(&own)));
@@ -167,12 +174,12 @@ fn the_last_replica_becomes_a_table_of_its_own() {
     pair.run();
     let name = "orders".to_owned();
     let region = REGIONS[0].to_owned();
-    pair.global.done(global::Command::RemoveReplica {
+    pair.change(global::Command::RemoveReplica {
         name: name.clone(),
         region: region.clone(),
         at_ms: 4,
     });
-    pair.global.done(pair.global.state.replica_removal_command(&name, &region));
+    pair.change(pair.global.state.replica_removal_command(&name, &region));
     assert_eq!(pair.run(), 1);
     assert_eq!(pair.region.state.tables()["orders"].global, None);
     let settings = TableSettings { deletion_protection: Some(true), ..TableSettings::default() };
@@ -193,14 +200,13 @@ fn share_alone(pair: &mut Pair, id: Option<TableId>) -> TableId {
     let definition = definition();
     let region = HERE.to_owned();
     let shared = global::Command::CreateGlobalTable { name, table, definition, region, at_ms: 2 };
-    pair.global.done(shared);
+    pair.change(shared);
     table
 }
 
 #[test]
 fn a_delayed_removal_does_not_detach_a_replica_that_was_added_again() {
     let mut pair = Pair::new();
-    finalize(&mut pair);
     pair.add();
     pair.remove();
     let delayed = pair.global.state.replica_removal_command("orders", HERE);
@@ -208,7 +214,7 @@ fn a_delayed_removal_does_not_detach_a_replica_that_was_added_again() {
     let name = "orders".to_owned();
     let definition = definition();
     let region = REGIONS[0].to_owned();
-    pair.global.done(global::Command::CreateGlobalTable {
+    pair.change(global::Command::CreateGlobalTable {
         name,
         table: ORDERS,
         definition,
@@ -218,88 +224,41 @@ fn a_delayed_removal_does_not_detach_a_replica_that_was_added_again() {
     pair.add();
     let name = "orders".to_owned();
     let region = HERE.to_owned();
-    pair.global.done(global::Command::ReplicaActive { name, region, at_ms: 5 });
+    pair.change(global::Command::ReplicaActive { name, region, at_ms: 5 });
+    let delayed = pair.global.state.if_table_unchanged("orders", delayed);
     assert_eq!(pair.global.refused(delayed), global::Refusal::ReplicaNotFound);
-}
-
-fn finalize(pair: &mut Pair) {
-    pair.global.finalize(FeatureLevel(2));
 }
 
 #[test]
 fn a_replica_that_was_added_while_its_source_was_deleted_does_not_wait_for_it() {
-    let mut pair = Pair::new();
-    finalize(&mut pair);
-    let table = share_alone(&mut pair, None);
-    let name = "alone".to_owned();
-    pair.region.done(region::Command::DeleteTable {
-        name: name.clone(),
-        force: true,
-        backup: None,
-    });
-    pair.region.done(region::Command::TableGone { table });
-    pair.global.done(global::Command::AddReplica { name, region: REGIONS[0].to_owned(), at_ms: 3 });
-    assert_eq!(pair.run(), 1);
+    let mut pair = with_orphan(None);
+    pair.change(add_alone(REGIONS[0]));
+    pair.run();
     assert!(!pair.global.state.tables()["alone"].replicas.contains_key(HERE));
 }
 
 #[test]
-fn a_replica_whose_source_was_deleted_before_the_backfill_is_deleted() {
-    let add_third = || global::Command::AddReplica {
-        name: "orders".to_owned(),
-        region: REGIONS[2].to_owned(),
-        at_ms: 2,
-    };
-    for has_third in [false, true] {
-        let mut pair = Pair::new();
-        finalize(&mut pair);
-        pair.add();
-        pair.run();
-        pair.activate();
-        if has_third {
-            pair.global.done(add_third());
-        }
-        pair.global.done(pair.global.state.replica_removal_command("orders", REGIONS[0]));
-        if has_third {
-            pair.global.done(pair.global.state.replica_removal_command("orders", REGIONS[2]));
-        }
-        assert_eq!(pair.status(), Some(ReplicaStatus::Deleting));
-        assert_eq!(pair.global.refused(add_third()), global::Refusal::TableNotFound);
-
-        pair.run();
-        pair.region.done(region::Command::TableGone { table: ORDERS });
-        pair.run();
-        assert!(!pair.global.state.tables().contains_key("orders"));
-    }
-}
-
-#[test]
-fn the_record_of_a_deleted_table_without_other_replicas_is_removed_after_finalizing() {
+fn the_record_of_a_deleted_table_without_other_replicas_is_removed() {
     // A table that was created here, and one that came from another region.
     for id in [None, Some(TableId(ORDERS.0 + 1))] {
-        let mut pair = Pair::new();
-        let table = share_alone(&mut pair, id);
-        let name = "alone".to_owned();
-        pair.region.done(region::Command::DeleteTable { name, force: true, backup: None });
-        pair.region.done(region::Command::TableGone { table });
-
-        finalize(&mut pair);
+        let mut pair = with_orphan(id);
         let Some(ReplicaStep::Global(delayed)) = pair.steps().pop() else { panic!("{id:?} stays") };
         assert_eq!(pair.run(), 1);
         assert!(!pair.global.state.tables().contains_key("alone"));
         assert!(pair.global.state.tables().contains_key("orders"));
 
         share_alone(&mut pair, None);
-        assert_eq!(pair.global.refused(delayed), global::Refusal::TableNotFound);
+        assert!(matches!(pair.global.refused(delayed), global::Refusal::StaleVersion { .. }));
     }
 }
 
 /// A cluster in which "alone" was deleted here after its global record had been created.
-fn with_orphan() -> Pair {
+fn with_orphan(id: Option<TableId>) -> Pair {
     let mut pair = Pair::new();
-    let table = share_alone(&mut pair, None);
+    let table = share_alone(&mut pair, id);
     let name = "alone".to_owned();
-    pair.region.done(region::Command::DeleteTable { name, force: true, backup: None });
+    let delete = region::Command::DeleteTable { name, force: true, backup: None };
+    pair.region.done(delete.derived_from(&pair.global.state));
     pair.region.done(region::Command::TableGone { table });
     pair
 }
@@ -317,97 +276,48 @@ fn steps_elsewhere(pair: &Pair, name: &str) -> Vec<ReplicaStep> {
     let mut other = Region { state: region::RegionState::new() };
     let region = pair.global.state.regions()[name].id;
     other.done(region::Command::InitRegion { region, name: name.to_owned() });
-    if pair.global.state.has_conditional_commands() {
-        other.done(region::Command::Fence.derived_from(&pair.global.state));
-    }
+    other.done(region::Command::Fence.derived_from(&pair.global.state));
     replica_steps(&pair.global.state, &other.state, &ReadyReplicas::default(), 5)
 }
 
 #[test]
-fn the_record_of_a_deleted_table_without_other_replicas_is_removed_at_level_1() {
-    let mut pair = with_orphan();
-    pair.global.moved(REGIONS[0], RegionStatus::Lost).unwrap();
-    pair.global.moved(REGIONS[2], RegionStatus::Lost).unwrap();
-    pair.region.done(create("alone", placed(1, &[1])));
-    let successor = pair.region.state.tables()["alone"].clone();
-    assert_eq!(pair.steps(), [], "no region can take a placeholder");
-
-    pair.global.moved(REGIONS[2], RegionStatus::Recovering).unwrap();
-    pair.global.moved(REGIONS[2], RegionStatus::Active).unwrap();
-    let Some(ReplicaStep::Global(add)) = pair.steps().pop() else { panic!("the record stays") };
-    pair.global.done(add.clone());
-    assert_eq!(steps_elsewhere(&pair, REGIONS[2]), [], "a placeholder is not created");
-    assert_eq!(pair.run(), 1);
-    let removed = pair.global.state.replica_removal_command("alone", REGIONS[2]);
-    assert_eq!(steps_elsewhere(&pair, REGIONS[2]), [ReplicaStep::Global(removed.clone())]);
-    pair.global.done(removed);
-    assert_eq!(pair.region.state.tables()["alone"], successor);
-
-    pair.global.done(global::Command::CreateGlobalTable {
-        name: "alone".to_owned(),
-        table: successor.id,
-        definition: definition(),
-        region: HERE.to_owned(),
-        at_ms: 6,
-    });
-    // A delayed duplicate must not give the new table a replica.
-    pair.global.done(add);
-    pair.run();
-    let status = pair.global.state.tables()["alone"].status_in(REGIONS[2]);
-    assert_eq!(status, Some(ReplicaStatus::Deleting));
-}
-
-#[test]
-fn a_replica_whose_source_was_deleted_is_deleted_by_its_own_region_at_level_1() {
-    let mut pair = with_orphan();
-    pair.global.done(add_alone(REGIONS[2]));
-    assert_eq!(pair.run(), 1);
-    let status = pair.global.state.tables()["alone"].status_in(REGIONS[2]);
-    assert_eq!(status, Some(ReplicaStatus::Deleting));
-}
-
-#[test]
-fn a_replica_that_is_being_removed_does_not_wait_for_a_deleted_table_at_level_1() {
-    let mut pair = with_orphan();
-    pair.global.done(add_alone(REGIONS[2]));
-    let name = "alone".to_owned();
-    let region = REGIONS[2].to_owned();
-    pair.global.done(global::Command::RemoveReplica { name, region, at_ms: 4 });
-    pair.run();
-    assert!(!pair.global.state.tables().contains_key("alone"));
-}
-
-#[test]
-fn a_missing_replica_leaves_the_table_to_the_other_regions_at_level_1() {
+fn a_missing_replica_leaves_the_table_to_the_other_regions() {
     let mut pair = Pair::new();
-    pair.global.add_table("shared", &REGIONS);
+    for region in [HERE, REGIONS[2]] {
+        let name = "orders".to_owned();
+        let region = region.to_owned();
+        pair.change(global::Command::AddReplica {
+            name: name.clone(),
+            region: region.clone(),
+            at_ms: 2,
+        });
+        pair.change(global::Command::ReplicaActive { name, region, at_ms: 3 });
+    }
     pair.run();
-    let table = &pair.global.state.tables()["shared"];
+    let table = &pair.global.state.tables()["orders"];
     let active = Some(ReplicaStatus::Active);
     assert_eq!(REGIONS.map(|region| table.status_in(region)), [active, None, active]);
 }
 
 #[test]
 fn failed_replicas_do_not_keep_the_record_of_a_deleted_table() {
-    for level in 1..=FeatureLevel::LATEST.0 {
-        let mut pair = with_orphan();
-        for region in [REGIONS[0], REGIONS[2]] {
-            pair.global.done(add_alone(region));
-            pair.global.done(fail_alone(region));
-        }
-        if level > 1 {
-            pair.global.finalize(FeatureLevel(level));
-        }
-        pair.run();
-        for step in steps_elsewhere(&pair, REGIONS[2]) {
-            let ReplicaStep::Global(command) = step else { panic!("{step:?}") };
-            pair.global.done(command);
-        }
-        let table = pair.global.state.tables().get("alone");
-        // Below level 3, the first region has yet to report the removal of its replica.
-        if table.is_some_and(|it| it.status_in(REGIONS[0]) == Some(ReplicaStatus::Deleting)) {
-            pair.global.done(pair.global.state.replica_removal_command("alone", REGIONS[0]));
-        }
-        assert_eq!(pair.global.state.tables().get("alone"), None, "level {level}");
+    let mut pair = with_orphan(None);
+    for region in [REGIONS[0], REGIONS[2]] {
+        pair.change(add_alone(region));
+        pair.change(fail_alone(region));
     }
+    pair.run();
+    for step in steps_elsewhere(&pair, REGIONS[2]) {
+        let ReplicaStep::Global(command) = step else { panic!("{step:?}") };
+        pair.global.done(command);
+    }
+    assert_eq!(pair.global.state.tables().get("alone"), None);
+}
+
+#[test]
+fn nothing_is_planned_from_a_state_that_is_still_being_replayed() {
+    let mut global = Cluster::of(&REGIONS, 1);
+    global.add_table("orders", &REGIONS);
+    let region = Region::with_nodes(1);
+    assert_eq!(replica_steps(&global.state, &region.state, &ReadyReplicas::default(), 5), []);
 }

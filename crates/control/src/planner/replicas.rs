@@ -1,8 +1,8 @@
 //! Plans a region's steps for the global tables of which it has, or should have, a replica.
 //!
-//! The leader of each region group compares the global state with its own catalog. With `Feature::Fencing`, the steps
-//! for asynchronous replicas are safe however stale either state is. Below it, and for strong tables, the leader must
-//! confirm the global state and then the region state.
+//! The leader of each region group compares the global state with its own catalog. The steps for asynchronous
+//! replicas are safe however stale either state is. For strong tables, the leader must confirm the global state and
+//! then the region state.
 //!
 //! # Invariants
 //!
@@ -12,8 +12,6 @@
 //!
 //! Tested by `planner/replica_tests.rs` and `planner/fencing_tests.rs`.
 
-use super::stale_records::Record;
-use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, Replica, Shares};
 use crate::region::{self, RegionState, TableRecord, TableSettings};
 use crate::table::{GlobalSnapshot, ReplicaStatus, TableDefinition, TableStatus};
@@ -67,12 +65,14 @@ pub fn replica_steps(
 ) -> Vec<ReplicaStep> {
     let is_current_incarnation =
         global.regions().get(state.name()).map(|it| it.id) == state.region();
-    if global.revision() < state.followed
-        || global.has_conditional_commands() && (!is_current_incarnation || global.is_predecessor())
+    if !global.is_supported()
+        || global.is_predecessor()
+        || global.revision() < state.followed
+        || !is_current_incarnation
     {
         return Vec::new();
     }
-    if global.has_conditional_commands() && !global.has_assigned_revision(state.followed) {
+    if !global.has_assigned_revision(state.followed) {
         return vec![FENCE];
     }
     let mut steps = share_steps(global, state);
@@ -92,11 +92,10 @@ pub fn replica_steps(
             && !is_replica(global, state.name(), local)
     });
     steps.extend(left.map(|local| {
-        let retains = global.feature_level().allows(Feature::RetainedRoutes)
-            && !local.retainable_route().is_empty();
-        match retains {
-            true => ReplicaStep::Region(region::Command::Unshare { table: local.id }),
-            false => set_global(local.id, None),
+        if local.retainable_route().is_empty() {
+            set_global(local.id, None)
+        } else {
+            ReplicaStep::Region(region::Command::Unshare { table: local.id })
         }
     }));
     steps
@@ -188,25 +187,18 @@ impl LocalView<'_> {
             // Wait for the deletion, so that the old partitions are not mistaken for those of a later generation of the
             // replica.
             (_, Some(local), _) if local.status == TableStatus::Deleting => None,
-            (ReplicaStatus::Creating, None, _) if self.record().is_placeholder(&replica) => None,
             (ReplicaStatus::Creating, None, _) if is_declined => Some(self.report_failed()),
             (ReplicaStatus::Creating, None, None) => Some(self.create()),
             (ReplicaStatus::Creating, None, Some(_)) => Some(self.decline()),
             (ReplicaStatus::Creating, Some(local), _) => {
                 let is_filled = is_proved(&ready_replicas.filled);
-                let is_blocked_by_move =
-                    self.table.write_region.is_moving && self.global.supports_takeovers();
+                let is_blocked_by_move = self.table.write_region.is_moving;
                 let ready = local.status == TableStatus::Active && is_filled && !is_blocked_by_move;
                 self.follow(local).or_else(|| ready.then(|| self.report_active()))
             }
-            (ReplicaStatus::Active, Some(local), _) => {
-                let discard = self.record().discard_placeholder();
-                discard.map(|command| self.report(command)).or_else(|| self.follow(local))
-            }
+            (ReplicaStatus::Active, Some(local), _) => self.follow(local),
             (ReplicaStatus::Active, None, _) => self.remove_orphan(),
-            (ReplicaStatus::CreationFailed, _, _) => {
-                self.record().release_if_failed().map(|command| self.report(command))
-            }
+            (ReplicaStatus::CreationFailed, _, _) => self.release_if_failed(),
             (ReplicaStatus::Deleting, None, _) => Some(self.report_removed()),
             (ReplicaStatus::Deleting, Some(local), _) => self
                 .update_snapshot(local)
@@ -214,20 +206,20 @@ impl LocalView<'_> {
         }
     }
 
-    fn record(&self) -> Record<'_> {
-        Record { global: self.global, name: self.name, table: self.table, region: self.region }
+    /// Reports an Active replica as removed if the region does not have its table under any name, for example because
+    /// the region was rebuilt, or a new global group has forgotten the removal.
+    fn remove_orphan(&self) -> Option<ReplicaStep> {
+        self.state.table_by_id(self.table.table).is_none().then(|| self.report_removed())
     }
 
-    /// The next step for an Active replica, if the region does not have its table under any name.
-    fn remove_orphan(&self) -> Option<ReplicaStep> {
-        if self.state.table_by_id(self.table.table).is_some() {
+    /// Removes a record all of whose replicas have failed, because it would keep its name from becoming global.
+    fn release_if_failed(&self) -> Option<ReplicaStep> {
+        if self.table.replicas.values().any(|it| it.status != ReplicaStatus::CreationFailed) {
             return None;
         }
-        let record = self.record();
-        match record.orphan_command() {
-            Some(command) => Some(self.report(command)),
-            None => record.accepts_orphan_report().then(|| self.report_removed()),
-        }
+        let name = self.name.to_owned();
+        let region = self.region.to_owned();
+        Some(self.report(global::Command::Release { name, region }))
     }
 
     fn update_snapshot(&self, local: &TableRecord) -> Option<ReplicaStep> {
@@ -243,7 +235,7 @@ impl LocalView<'_> {
         let region = self.region.to_owned();
         // If no replica stays, there is no region to hand over to.
         let is_decided = self.table.drained.contains(self.region) || self.table.is_deleting();
-        if is_decided || is_drained && !self.global.has_conditional_commands() {
+        if is_decided {
             return Some(ReplicaStep::Region(region::Command::DeleteTable {
                 name,
                 force: true,
@@ -296,7 +288,7 @@ impl LocalView<'_> {
     /// Reports the replica as removed. The absence of a table proves its deletion only in a region state that is newer
     /// than the global record, so an older state is fenced first.
     fn report_removed(&self) -> ReplicaStep {
-        if self.global.has_conditional_commands() && self.state.followed < self.table.version {
+        if self.state.followed < self.table.version {
             return FENCE;
         }
         self.report(self.global.replica_removal_command(self.name, self.region))

@@ -12,7 +12,6 @@
 //! Tested by `planner/strong_tests.rs`.
 
 use super::replicas::{ReadyReplicas, ReplicaStep, follow};
-use crate::feature_level::Feature;
 use crate::global::{self, GlobalState, GlobalTable, StrongChange};
 use crate::region::{self, RegionState, StrongCommand, TableRecord};
 use crate::strong::{Phase, Strong, StrongPartition};
@@ -81,10 +80,6 @@ impl LocalView<'_> {
         Some(ReplicaStep::Global(global::Command::Strong { name, table, since_ms, change }))
     }
 
-    fn allows_changes(&self) -> bool {
-        self.global.feature_level().allows(Feature::ConversionChanges)
-    }
-
     fn report_ended(&self) -> Option<ReplicaStep> {
         let ended = Phase::Ended { keeper: self.region() };
         let is_new_phase = ended.follows(&self.strong.phase) && !self.strong.phase.is_ended();
@@ -126,8 +121,7 @@ impl LocalView<'_> {
             return self.report_failed().filter(|_| other.status != TableStatus::Deleting);
         }
         if self.status == ReplicaStatus::CreationFailed {
-            let retry = self.report(StrongChange::Retry { region: self.region() });
-            return retry.filter(|_| self.allows_changes());
+            return self.report(StrongChange::Retry { region: self.region() });
         }
         Some(ReplicaStep::Region(region::Command::Strong(StrongCommand::Join {
             name,
@@ -150,8 +144,7 @@ impl LocalView<'_> {
             return self.step_with_other_copy(local, ready_replicas);
         };
         if known.round > strong.round {
-            let resume = self.report(StrongChange::Resume { round: known.round });
-            return resume.filter(|_| self.allows_changes());
+            return self.report(StrongChange::Resume { round: known.round });
         }
         if !strong.follows(known) {
             let advance = self.report(StrongChange::Advance(known.phase.clone()));

@@ -20,9 +20,9 @@ struct Joiner {
     region: Region,
 }
 
-fn cluster(level: FeatureLevel) -> Cluster {
+fn cluster() -> Cluster {
     let mut global = Cluster::of(&REGIONS, 1);
-    global.finalize(level);
+    global.finalize(FeatureLevel::FLOOR);
     global
 }
 
@@ -54,11 +54,7 @@ fn record() -> StrongChange {
 
 impl Joiner {
     fn new() -> Self {
-        Joiner::at(FeatureLevel::LATEST)
-    }
-
-    fn at(level: FeatureLevel) -> Self {
-        let mut joiner = Joiner { global: cluster(level), region: Region::with_nodes(1) };
+        let mut joiner = Joiner { global: cluster(), region: Region::with_nodes(1) };
         joiner.global.done(command(record()));
         joiner.run(&ReadyReplicas::default());
         joiner
@@ -90,7 +86,7 @@ impl Joiner {
 
     /// Replaces the global group with one that has never heard of the table.
     fn refound(&mut self, now_ms: u64) {
-        self.global.state = cluster(FeatureLevel::LATEST).state.for_successor();
+        self.global.state = cluster().state.for_successor();
         self.global.done(self.global.state.refound_command(now_ms));
     }
 
@@ -246,7 +242,8 @@ fn the_commands_match_their_samples() {
         StrongChange::Left { region: region() },
     ];
     let sample = include_bytes!("../../samples/strong-global-commands-1.bin");
-    let mut global = Joiner::at(FeatureLevel(2)).local().global.clone().unwrap();
+    let mut global = Joiner::new().local().global.clone().unwrap();
+    global.version = 1;
     global.strong.as_mut().unwrap().witness =
         Some(Witness { region: "w".to_owned(), status: ReplicaStatus::Active });
     let name = "orders".to_owned();
@@ -410,8 +407,6 @@ fn the_timeouts_follow_the_longest_round_trip_of_any_region() {
         joiner.run(&ReadyReplicas::default());
         assert_eq!(joiner.local().strong().unwrap().round_trip_ms, longest);
     }
-    let mut older = Joiner::at(FeatureLevel(3));
-    assert_eq!(older.global.refused(report(1, 300)), global::Refusal::NotFinalized);
 }
 
 fn resume(round: u32) -> region::Command {
@@ -419,7 +414,7 @@ fn resume(round: u32) -> region::Command {
 }
 
 #[test]
-fn the_commands_of_feature_level_4_match_their_samples() {
+fn the_changes_of_a_conversion_match_their_samples() {
     let changes = [
         StrongChange::Retry { region: "a".to_owned() },
         StrongChange::Cancel,
@@ -444,7 +439,7 @@ fn the_refusal_of_a_partial_reversal_matches_its_sample() {
 #[test]
 fn a_conversion_can_be_cancelled_until_every_region_has_joined() {
     for joined in 0..=REGIONS.len() {
-        let mut global = cluster(FeatureLevel::LATEST);
+        let mut global = cluster();
         let mut record = record();
         if let StrongChange::Record { strong, .. } = &mut record {
             strong.is_converting = true;
@@ -480,7 +475,7 @@ fn the_tables_of_a_conversion_pass_its_point_of_no_return_together() {
         change,
     };
     for joined in 0..=REGIONS.len() {
-        let mut global = cluster(FeatureLevel::LATEST);
+        let mut global = cluster();
         let mut record = record();
         if let StrongChange::Record { strong, .. } = &mut record {
             strong.is_converting = true;
@@ -568,8 +563,7 @@ fn settled_strong_leaders_are_spread_over_the_nodes_of_their_region() {
     let id = |counter| PartitionId::cluster_wide(RegionId::new(1), counter);
     strong.partitions =
         ranges.map(|(counter, range)| StrongPartition { id: id(counter), range }).collect();
-    let mut joiner =
-        Joiner { global: cluster(FeatureLevel::LATEST), region: Region::with_nodes(3) };
+    let mut joiner = Joiner { global: cluster(), region: Region::with_nodes(3) };
     joiner.global.done(command(change));
     joiner.run(&ReadyReplicas::default());
     for region in REGIONS {

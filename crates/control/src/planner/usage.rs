@@ -85,7 +85,7 @@ impl UsageHistory {
             self.partitions.insert(id, usage);
         }
         self.updated_ms = Some(now_ms);
-        // Leaders of older releases report no sizes. With the average size, their partitions are spread by count.
+        // With the average size, the partitions whose sizes are not reported are spread by count.
         let total: u64 = self.partitions.values().map(|usage| usage.bytes).sum();
         let bytes = total.checked_div(self.partitions.len() as u64).unwrap_or(0);
         let average = PartitionUsage { bytes, ..PartitionUsage::default() };

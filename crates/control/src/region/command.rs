@@ -66,8 +66,7 @@ pub enum Command {
         restore: Option<Box<RestoreSource>>,
         created_ms: u64,
     },
-    /// Applies a command that creates a restored table, whose replicas then load their items themselves. Requires
-    /// `Feature::BulkLoads`.
+    /// Applies a command that creates a restored table, whose replicas then load their items themselves.
     LoadInBulk(Box<Command>),
     /// Marks a table ACTIVE, once every partition has a leader or a change of settings is complete.
     TableActive {
@@ -119,7 +118,7 @@ pub enum Command {
         partition: PartitionId,
         /// The error, which names the missing or damaged object.
         why: String,
-        /// The node that cannot load its replica. Requires `Feature::BulkLoads`.
+        /// The node that cannot load its replica.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         voter: Option<u64>,
     },
@@ -134,27 +133,21 @@ pub enum Command {
         second: String,
     },
     Backup(BackupCommand),
-    /// Requires `Feature::Splits`.
     Split(super::SplitCommand),
-    /// Requires `Feature::StrongTables`.
     Strong(super::StrongCommand),
-    /// Requires `Feature::BackupPlans`.
     Run(super::RunCommand),
-    /// Makes the shards of all enabled and future streams roll over. Requires `Feature::ShardRollover`.
+    /// Makes the shards of all enabled and future streams roll over.
     RollShards(super::Rollover),
-    /// Requires `Feature::Fencing`.
     TableSplit {
         #[serde(with = "stored::id")]
         table: TableId,
         number: u64,
         change: super::TableSplitChange,
     },
-    /// Requires `Feature::Fencing`.
     RestoreJob {
         number: u64,
         change: super::RestoreJobChange,
     },
-    /// Requires `Feature::Delivery`.
     Kinesis {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -162,11 +155,8 @@ pub enum Command {
     },
     Export(ExportCommand),
     Import(ImportCommand),
-    /// Requires `Feature::BulkPut`.
     BulkPut(super::BulkCommand),
-    /// Requires `Feature::Rewind`.
     Rewind(super::RewindCommand),
-    /// This and the next command require `Feature::Cancellation`.
     Note(super::OperationNote),
     /// Begins to delete an index of a regional table, provided that it is still CREATING.
     AbortIndex {
@@ -220,19 +210,19 @@ pub enum Command {
         expected_epoch: u64,
         replicas: Replicas,
     },
-    /// Raises [`super::PartitionRecord::floor`]. Requires `Feature::Floors`.
+    /// Raises [`super::PartitionRecord::floor`].
     PartitionFloor {
         #[serde(with = "stored::id")]
         partition: PartitionId,
         floor: (u64, u64),
     },
-    /// Replaces [`super::TableRecord::failed_sources`]. Requires `Feature::Takeovers`.
+    /// Replaces [`super::TableRecord::failed_sources`].
     SetFailedSources {
         #[serde(with = "stored::id")]
         table: TableId,
         regions: BTreeSet<String>,
     },
-    /// Raises the handover fence for another region. Requires `Feature::Handovers`.
+    /// Raises the handover fence for another region.
     FenceHandover {
         region: String,
         epoch: u64,
@@ -275,7 +265,7 @@ pub enum Command {
         replaced_by: Option<NodeId>,
     },
     /// A command that was derived from this revision of the global state. It is refused once one of a later revision
-    /// has been applied. This and the following commands require `Feature::Fencing`.
+    /// has been applied.
     AtRevision {
         revision: u64,
         command: Box<Command>,
@@ -306,7 +296,7 @@ pub enum Command {
         commands: Vec<crate::global::Command>,
     },
     /// As `Share`, for all of these tables or none, in one attempt. It is refused if the commands have an outdated
-    /// definition of a table. Requires `Feature::OrdinaryStrongTables`.
+    /// definition of a table.
     ShareTogether {
         #[serde(with = "stored::id_list")]
         tables: Vec<TableId>,
@@ -336,8 +326,7 @@ pub enum Command {
         intent: Intent,
         at_ms: u64,
     },
-    /// As `SetGlobal` without a record, but the table retains its route. This and the next command require
-    /// `Feature::RetainedRoutes`.
+    /// As `SetGlobal` without a record, but the table retains its route.
     Unshare {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -349,8 +338,7 @@ pub enum Command {
         expected: RetainedRoute,
         route: RetainedRoute,
     },
-    /// Applies a command that creates a table, and makes the table the successor of an earlier one. This and the following
-    /// commands require `Feature::Succession`.
+    /// Applies a command that creates a table, and makes the table the successor of an earlier one.
     Succeed {
         command: Box<Command>,
         settings: Option<Box<RegionalSettings>>,

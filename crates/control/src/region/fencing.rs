@@ -44,21 +44,17 @@ impl TableRecord {
 impl Command {
     /// The form in which a command that was derived from `global` is proposed.
     pub fn derived_from(self, global: &GlobalState) -> Command {
-        if !global.has_conditional_commands() {
-            return self;
-        }
         Command::AtRevision { revision: global.revision(), command: Box::new(self) }
     }
 
-    /// Makes a command conditional on the table's id, so that it cannot affect a later table of the same name. Requires
-    /// `Feature::Fencing`.
+    /// Makes a command conditional on the table's id, so that it cannot affect a later table of the same name.
     pub fn only_for(self, table: &TableRecord) -> Command {
         Command::IfTable { name: table.name.clone(), table: table.id, command: Box::new(self) }
     }
 }
 
 impl RegionState {
-    /// Whether the region has applied a command of `Feature::Fencing`, and therefore refuses the unconditional forms.
+    /// Whether the region has applied a command that names a global revision, and therefore refuses the unconditional forms.
     pub fn has_conditional_commands(&self) -> bool {
         self.followed > 0
     }

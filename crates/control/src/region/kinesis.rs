@@ -45,7 +45,7 @@ pub enum KinesisChange {
         precision: Option<Precision>,
         at_ms: u64,
     },
-    /// Records a disabled destination for a table that never had a destination. Requires `Feature::VaultRecovery`.
+    /// Records a disabled destination for a table that never had a destination.
     Record {
         stream_arn: String,
         precision: Option<Precision>,

@@ -118,11 +118,10 @@ pub struct LocalSettings {
     /// The latest Kinesis destination, also after it was disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kinesis: Option<super::KinesisDestination>,
-    /// The recovery that an inheriting replica turns on once it is complete. Requires `Feature::Succession`.
+    /// The recovery that an inheriting replica turns on once it is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deferred_recovery_days: Option<u32>,
-    /// The settings that the replica could not inherit, until an operator supplies or waives them. Requires
-    /// `Feature::Succession`.
+    /// The settings that the replica could not inherit, until an operator supplies or waives them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing: BTreeSet<MissingSetting>,
 }
@@ -222,7 +221,7 @@ pub enum LocalChange {
     },
     /// Enables point-in-time recovery with a window in days, or changes that window. `None` disables recovery.
     Recovery(Option<u32>),
-    /// Accepts that the missing settings are gone. Requires `Feature::Succession`.
+    /// Accepts that the missing settings are gone.
     Waive,
 }
 

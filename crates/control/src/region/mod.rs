@@ -171,36 +171,34 @@ pub struct TableRecord {
     pub import: Option<JobId>,
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub sharing: Sharing,
-    /// The table is DELETING, and keeps its replicas until its transactions are closed. Requires feature level 3.
+    /// The table is DELETING, and keeps its replicas until its transactions are closed.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub is_closing: bool,
     /// The latest request to split all its partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_split: Option<TableSplit>,
     /// The RPO limit and write region that the table keeps while it has one replica; empty while it is replicated
-    /// asynchronously. Requires `Feature::RetainedRoutes`.
+    /// asynchronously.
     #[serde(default, skip_serializing_if = "RetainedRoute::is_empty")]
     pub retained: RetainedRoute,
-    /// The table that had this name before the latest swap. Requires `Feature::SwapPredecessors`.
+    /// The table that had this name before the latest swap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub predecessor: Option<Predecessor>,
     /// If triggers may have received the events of an earlier table of this name: the earliest commit time of the
-    /// events that they receive from this table. Requires `Feature::Succession`.
+    /// events that they receive from this table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeded_ms: Option<u64>,
-    /// By trigger id, the time at which a swap gave this table the name that the trigger reads. Requires
-    /// `Feature::Succession`.
+    /// By trigger id, the time at which a swap gave this table the name that the trigger reads.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub trigger_starts: BTreeMap<u64, u64>,
     /// While the replica is incomplete, the regions that stopped responding to its forwarded requests, or that the
     /// routers have left. Those regions may lack writes that other regions have served since.
-    /// Requires `Feature::Takeovers`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_sources: BTreeSet<String>,
-    /// The discarded records of the split parents that have been removed. Requires `Feature::DiscardTotals`.
+    /// The discarded records of the split parents that have been removed.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub discards: Discards,
-    /// The partitions whose history in the archive is damaged. Requires `Feature::Manifests`.
+    /// The partitions whose history in the archive is damaged.
     #[serde(with = "stored::id_map", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub archive_damage: BTreeMap<PartitionId, ArchiveDamage>,
 }

@@ -1,6 +1,6 @@
 //! What a region records about long operations of every kind: which ones make no progress, and which were ended early.
 //!
-//! An operation is identified by the id under which `admin operations` lists it. Requires `Feature::Cancellation`.
+//! An operation is identified by the id under which `admin operations` lists it.
 //!
 //! Tested by `tests/cancellations.rs`.
 

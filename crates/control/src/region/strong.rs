@@ -30,7 +30,7 @@ pub enum StrongCommand {
         definition: Box<TableDefinition>,
         global: Box<GlobalSnapshot>,
         created_ms: u64,
-        /// Replaces the published partitions, which splits may have outdated. Requires `Feature::StrongSplits`.
+        /// Replaces the published partitions, which splits may have outdated.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         map: Option<Box<PartitionMap>>,
     },
@@ -41,7 +41,7 @@ pub enum StrongCommand {
         since_ms: u64,
     },
     /// Cancels the reversal of this round in the region that was to keep the table, and that of the tables
-    /// which return together with it. Requires `Feature::ConversionChanges`.
+    /// which return together with it.
     Resume {
         #[serde(with = "stored::id")]
         table: TableId,

@@ -25,7 +25,7 @@ pub struct Swap {
     /// Each name, with the ids of the triggers that read it in this region.
     pub names: [(String, BTreeSet<u64>); 2],
     pub at_ms: u64,
-    /// Whether each table records the other as its [`Predecessor`]. Requires `Feature::SwapPredecessors`.
+    /// Whether each table records the other as its [`Predecessor`].
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub records_predecessors: bool,
 }

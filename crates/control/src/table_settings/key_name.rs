@@ -2,8 +2,7 @@
 //!
 //! The catalog stores the text as given. A node that accepts it as one of its named keys prefixes
 //! it with a marker. From then on the table requires that key, even on nodes that have no named keys.
-//! The marker is part of the text because older releases preserve the text but would drop an unknown
-//! field.
+//! The marker is stored as part of the text.
 //!
 //! Tested below.
 

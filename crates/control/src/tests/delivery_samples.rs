@@ -1,7 +1,6 @@
 //! The stored forms of triggers, Kinesis destinations and the rollover of shards.
 
-use super::check;
-use crate::feature_level::FeatureLevel;
+use super::{check, level_of};
 use crate::global::tests::{Cluster, REGIONS};
 use crate::global::{self, TriggerChange, TriggerSettings, TriggerSource};
 use crate::region::tests::Region;
@@ -16,8 +15,9 @@ fn a_trigger_matches_its_sample_and_repeated_commands_are_refused() {
     let command = |change| global::Command::Trigger { name: "n".into(), change: Box::new(change) };
     let source = TriggerSource { table: "t".into(), region: None, since_ms: 5 };
     let create = command(TriggerChange::Create(source, TriggerSettings::default()));
-    assert_eq!(cluster.refused(create.clone()), global::Refusal::NotFinalized);
-    cluster.finalize(FeatureLevel(3));
+    // The log of the sample has this refused entry.
+    cluster.refused(create.clone());
+    cluster.finalize(level_of(include_bytes!("../../samples/trigger-state-1.bin")));
     let id = cluster.state.revision() + 1;
     let settings = TriggerSettings { retries_max: Some(2), ..Default::default() };
     let commands = [

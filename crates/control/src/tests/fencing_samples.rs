@@ -1,7 +1,6 @@
-//! The stored formats of `Feature::Fencing`, against their sample files.
+//! The stored formats of conditional commands, against their sample files.
 
-use super::check;
-use crate::feature_level::FeatureLevel;
+use super::{check, level_of};
 use crate::global::operations::*;
 use crate::global::tests::Cluster;
 use crate::global::{self, Expected, ShareRequest, Shares};
@@ -56,7 +55,7 @@ fn operations() -> Vec<global::Command> {
 fn the_formats_of_the_global_group_match_their_samples() {
     use global::{Command, Refusal};
     let mut cluster = Cluster::of(&["a", "b"], 1);
-    cluster.finalize(FeatureLevel(3));
+    cluster.finalize(level_of(include_bytes!("../../samples/fencing-global-state-3.bin")));
     let name = || "t".to_owned();
     let definition = definition();
     let record = Command::CreateGlobalTable {

@@ -1,6 +1,6 @@
-//! The stored forms of succession, from feature levels 4 and 5.
+//! The stored forms of succession.
 
-use super::check;
+use super::{check, level_of};
 use crate::feature_level::FeatureLevel;
 use crate::global::tests::{Cluster, REGIONS};
 use crate::global::{self, Delivered, DeliveryReport, ProgressInheritance, SettingsCommand};
@@ -27,7 +27,7 @@ fn settings() -> RegionalSettings {
 }
 
 #[test]
-fn copies_and_deliveries_match_their_samples_and_need_their_level() {
+fn copies_and_deliveries_match_their_samples() {
     let mut cluster = Cluster::of(&REGIONS[..2], 1);
     let region = cluster.state.regions[REGIONS[0]].id;
     let table = TableId(1);
@@ -59,11 +59,9 @@ fn copies_and_deliveries_match_their_samples_and_need_their_level() {
             at_ms: 5,
         }),
     ];
-    cluster.finalize(FeatureLevel(3));
-    for command in &commands {
-        assert_eq!(cluster.refused(command.clone()), global::Refusal::NotFinalized);
-    }
-    cluster.finalize(FeatureLevel(4));
+    // The log of the sample has four entries here that changed nothing else.
+    cluster.state.applied.0 += 4;
+    cluster.finalize(level_of(include_bytes!("../../samples/succession-global-state-1.bin")));
     commands.iter().for_each(|command| _ = cluster.done(command.clone()));
     check(
         "succession-global-commands-1",
@@ -184,7 +182,7 @@ fn the_predecessors_of_a_swap_match_their_samples() {
 #[test]
 fn a_table_inherits_the_progress_of_its_name_up_to_the_swap() {
     let mut cluster = Cluster::of(&REGIONS[..2], 1);
-    cluster.finalize(FeatureLevel(4));
+    cluster.finalize(FeatureLevel::FLOOR);
     let region = cluster.state.regions[REGIONS[0]].id;
     // Each is the record of a Kinesis destination.
     let record = |name: &str, version_ms| Delivered {
@@ -204,8 +202,6 @@ fn a_table_inherits_the_progress_of_its_name_up_to_the_swap() {
             predecessor: Predecessor { table: TableId(1), until_ms },
         })
     };
-    assert_eq!(cluster.refused(inherit(2, "t", 50)), global::Refusal::NotFinalized);
-    cluster.finalize(FeatureLevel(5));
     let commands =
         [inherit(2, "t", 50), inherit(3, "t", 30), inherit(4, "u", 50), inherit(5, "t", 50)];
     for command in &commands {

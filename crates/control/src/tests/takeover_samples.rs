@@ -1,4 +1,4 @@
-//! The formats of `Feature::Takeovers`.
+//! The formats of takeovers.
 
 use super::check;
 use crate::region::Command;

@@ -1,8 +1,7 @@
-//! The formats of `Feature::VaultRecovery`.
+//! The formats of recovery from a vault.
 
 use super::check;
 use crate::copy_origin::CopyOrigin;
-use crate::feature_level::FeatureLevel;
 use crate::region::tests::Region;
 use crate::region::{Command, KinesisChange, KinesisStatus, LocalSettings, Precision, Refusal};
 use crate::stored::Stored;
@@ -17,10 +16,9 @@ fn the_origin_of_a_copy_matches_its_sample_and_leaves_the_settings_readable() {
     assert_eq!(CopyOrigin::in_settings(sample), Some(origin));
     assert_eq!(LocalSettings::decode(sample).as_ref(), Ok(&settings));
 
-    let written = origin.add_to_settings(settings.encode(), FeatureLevel::LATEST);
+    let written = origin.add_to_settings(settings.encode());
     assert_eq!(CopyOrigin::in_settings(&written), Some(origin));
     assert_eq!(LocalSettings::decode(&written).as_ref(), Ok(&settings));
-    assert_eq!(origin.add_to_settings(settings.encode(), FeatureLevel(3)), settings.encode());
     assert_eq!(CopyOrigin::in_settings(&settings.encode()), None);
 }
 

@@ -341,13 +341,13 @@ pub struct ScenarioArgs {
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Maximum random addition to the warm-up, so that faults hit timers at every phase.
-    #[arg(long, alias = "phase", default_value = "2s", value_parser = parse_duration)]
+    #[arg(long, default_value = "2s", value_parser = parse_duration)]
     pub warmup_jitter: Duration,
     /// Duration of the load after the failback.
-    #[arg(long, alias = "aftermath", default_value = "3s", value_parser = parse_duration)]
+    #[arg(long, default_value = "3s", value_parser = parse_duration)]
     pub cooldown: Duration,
     /// Timeout for recovery, after which a trial is abandoned.
-    #[arg(long, alias = "patience", default_value = "60s", value_parser = parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// How long latency must stay within --p99-limit for the load to count as recovered.
     #[arg(long, default_value = "10s", value_parser = parse_duration)]

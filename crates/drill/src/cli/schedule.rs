@@ -13,7 +13,7 @@ const LEASE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Debug, Clone, Default, Args)]
 pub struct ScheduleArgs {
     /// Never prompt, abort when applications are harmed or on any failure that the drill did not cause, and exit with
-    /// status 4 instead of drilling a cluster that is not ready. Needs --cluster and feature level 4.
+    /// status 4 instead of drilling a cluster that is not ready. Needs --cluster.
     #[arg(long, conflicts_with = "stop_node")]
     pub unattended: bool,
     /// Application tables that an unattended drill may take down; `*` stands for any characters.

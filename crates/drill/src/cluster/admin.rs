@@ -17,12 +17,12 @@ use http::Method;
 use meridian_admin::Body;
 use meridian_admin::calls::{self, Call, RawCall};
 use meridian_admin::client::{AdminClient, CallError, FaultClient, Responses};
-use meridian_admin::fault::{FaultKind, Location};
+use meridian_admin::fault::Location;
 use meridian_admin::health::routers::status_from_metrics;
 use meridian_admin::types::{
-    self, BlackholeRequest, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus,
-    Partition, PartitionStatus, Region, RegionSummary, ReplicaState, ReturnRequest,
-    StrandedOutcome, Table, TableRoute, UntimedFaults,
+    self, ClusterStatus, FailurePolicy, NodeHealth, NodeState, NodeStatus, Partition,
+    PartitionStatus, Region, RegionSummary, ReplicaState, ReturnRequest, StrandedOutcome, Table,
+    TableRoute,
 };
 use meridian_client::Secret;
 use meridian_client::cluster_file::Cluster;
@@ -87,14 +87,13 @@ pub struct RouterView {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StatusView {
     pub cluster_id: Option<String>,
-    pub feature_level: Option<u32>,
     /// The node that responded.
     pub node: Option<u64>,
     pub nodes: Vec<MemberView>,
     pub regions: Vec<RegionSummary>,
     /// The partitions that the responding node knows.
     pub partitions: Vec<PartitionView>,
-    /// The nodes with a recent health report. Releases before 0.4.0 have none.
+    /// The nodes with a recent health report.
     pub health: Vec<NodeHealth>,
 }
 
@@ -108,7 +107,7 @@ pub struct StrandedWrite {
     pub outcome: StrandedOutcome,
     /// The time of its version, in milliseconds since the Unix epoch.
     pub written_ms: Option<u64>,
-    /// When it reached another region. Releases before 0.4.0 do not report this.
+    /// When it reached another region.
     pub found_ms: Option<u64>,
 }
 
@@ -146,23 +145,15 @@ impl Admin {
         self.send_within(&calls::stranded_tables(region, &query), SLOW_TIMEOUT).await
     }
 
-    async fn send_within<R: Body>(&self, call: &Call<R>, timeout: Duration) -> anyhow::Result<R> {
+    pub(crate) async fn send_within<R: Body>(
+        &self,
+        call: &Call<R>,
+        timeout: Duration,
+    ) -> anyhow::Result<R> {
         self.0
             .send_within(call, timeout)
             .await
             .map_err(|error| self.call_error(&call.request, error))
-    }
-
-    /// Returns `None` if the node's release lacks the route.
-    pub(crate) async fn send_if_known<R: Body>(
-        &self,
-        call: &Call<R>,
-        timeout: Duration,
-    ) -> anyhow::Result<Option<R>> {
-        match self.0.send_within(call, timeout).await {
-            Err(CallError::Refused { status: 404, .. }) => Ok(None),
-            sent => sent.map(Some).map_err(|error| self.call_error(&call.request, error)),
-        }
     }
 
     fn call_error(&self, call: &RawCall, error: CallError) -> anyhow::Error {
@@ -204,33 +195,11 @@ impl Admin {
         self.send(&calls::status()).await.map(status_view)
     }
 
-    /// Starts a fault through the routes that need no `allow_faults` and have no deadline.
-    pub async fn start_untimed_fault(&self, kind: &FaultKind) -> anyhow::Result<()> {
-        self.set_untimed_fault(kind, true).await
-    }
-
-    pub async fn stop_untimed_fault(&self, kind: &FaultKind) -> anyhow::Result<()> {
-        self.set_untimed_fault(kind, false).await
-    }
-
-    async fn set_untimed_fault(&self, kind: &FaultKind, on: bool) -> anyhow::Result<()> {
-        let set = |clock_ahead_ms, disk_full| {
-            calls::set_untimed_faults(&UntimedFaults { clock_ahead_ms, disk_full }).verbatim()
-        };
-        let call = match kind {
-            FaultKind::Blackhole => calls::set_blackhole(&BlackholeRequest { on }).verbatim(),
-            FaultKind::Clock { offset_ms } => set(Some(if on { *offset_ms } else { 0 }), None),
-            FaultKind::FullDisk => set(None, Some(on)),
-            _ => anyhow::bail!("the {kind} fault needs allow_faults = true"),
-        };
-        self.send_within(&call, QUICK_TIMEOUT).await.map(drop)
-    }
-
     /// Returns the routing state. The endpoint must be that of a router.
     pub async fn router_status(&self) -> anyhow::Result<RouterView> {
         let status = match operator_key::get() {
             Some(_) => status_from_metrics(&self.text("/metrics").await?)
-                .context("its release does not report its state without the cluster secret")?,
+                .context("its metrics do not show a router's state")?,
             None => self.send(&calls::router_status()).await?,
         };
         let abandoned = status.regions.into_iter().filter(|region| region.abandoned);
@@ -346,8 +315,7 @@ pub async fn regions(cluster: &Cluster) -> anyhow::Result<RegionsView> {
     let mut table_routes = Vec::new();
     for response in responses {
         let Ok(response) = response.map_err(|error| failure = Some(error)) else { continue };
-        // Earlier versions do not report their policy.
-        auto_fail |= response.region_failure_policy != Some(FailurePolicy::Manual);
+        auto_fail |= response.region_failure_policy != FailurePolicy::Manual;
         if response.applied >= applied {
             applied = response.applied;
             table_routes = response.table_routes;
@@ -426,9 +394,8 @@ pub fn key_text(key: &Value) -> Option<String> {
 
 fn status_view(status: ClusterStatus) -> StatusView {
     StatusView {
-        health: status.health.into_iter().flatten().flat_map(|region| region.nodes).collect(),
+        health: status.health.into_iter().flat_map(|region| region.nodes).collect(),
         cluster_id: status.cluster_id,
-        feature_level: status.feature_level,
         node: Some(status.node),
         nodes: status.nodes.into_iter().filter(NodeStatus::is_member).map(member_view).collect(),
         regions: status.regions,
@@ -453,8 +420,7 @@ fn member_view(node: NodeStatus) -> MemberView {
 
 fn partition_view(status: PartitionStatus) -> PartitionView {
     let Partition { partition, region, leader, replicas, bytes, .. } = status.info;
-    let is_available =
-        if status.asleep { status.has_majority != Some(false) } else { leader.is_some() };
+    let is_available = if status.asleep { status.has_majority } else { leader.is_some() };
     PartitionView {
         table: status.table.unwrap_or_default(),
         partition,

@@ -35,8 +35,7 @@ impl AnyNode {
         &self.nodes
     }
 
-    /// Returns `None` if the release of the responding node lacks the route.
-    pub async fn send<R: Body>(&self, call: &Call<R>) -> anyhow::Result<Option<R>> {
+    pub async fn send<R: Body>(&self, call: &Call<R>) -> anyhow::Result<R> {
         let bytes = call.request.body.as_ref().map_or(0, |body| body.to_string().len());
         let stagger = STAGGER + STAGGER_PER_BYTE * u32::try_from(bytes).unwrap_or(u32::MAX);
         let first = self.first.load(Ordering::Relaxed);
@@ -54,9 +53,9 @@ impl AnyNode {
         index: usize,
         delay: Duration,
         call: &Call<R>,
-    ) -> anyhow::Result<Option<R>> {
+    ) -> anyhow::Result<R> {
         tokio::time::sleep(delay).await;
-        let response = self.nodes[index].send_if_known(call, TIMEOUT).await?;
+        let response = self.nodes[index].send_within(call, TIMEOUT).await?;
         self.first.store(index, Ordering::Relaxed);
         Ok(response)
     }

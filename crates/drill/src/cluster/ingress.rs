@@ -98,12 +98,16 @@ pub async fn serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<Op
     Ok(Some(region))
 }
 
-/// Waits until [`serving_region`] has a result.
-pub async fn await_serving_region(
-    cluster: &Cluster,
-    table: &str,
-) -> anyhow::Result<Option<String>> {
-    retry(BACKEND_TIMEOUT, async || serving_region(cluster, table).await).await
+/// Waits until [`serving_region`] has a result, and fails if the responses name no region.
+pub async fn await_serving_region(cluster: &Cluster, table: &str) -> anyhow::Result<String> {
+    let region = retry(BACKEND_TIMEOUT, async || serving_region(cluster, table).await).await?;
+    region.with_context(|| {
+        format!(
+            "the responses of {} name no region, so the drill could not see its clients move; check that the URL is \
+             not an admin port, and that every load balancer or proxy passes the header x-meridian-region",
+            cluster.router
+        )
+    })
 }
 
 async fn responding_region(url: &str, table: &str) -> anyhow::Result<Option<String>> {

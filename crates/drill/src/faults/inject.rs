@@ -21,7 +21,7 @@ use meridian_admin::fault::{
     DISK_FAULT_MS_MAX, Fault, FaultKind, Location, StartFault, Target, Traffic,
 };
 
-use crate::cluster::admin::{self, Admin};
+use crate::cluster::admin;
 use crate::cluster::process::{Process, Signal};
 use crate::faults::{link, netns};
 use crate::safety::journal::Undo;
@@ -41,8 +41,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Method {
     Admin(FaultKind),
-    /// `/admin/blackhole` or `/admin/fault`, which have no deadline. It serves nodes before release 0.6.0.
-    Untimed(FaultKind),
     Command(String),
     Kill,
     Stop,
@@ -176,7 +174,7 @@ impl<'a> Injection<'a> {
                     .await
                     .map(drop)
             }
-            Method::Untimed(_) | Method::Command(_) | Method::Kill | Method::Stop => Ok(()),
+            Method::Command(_) | Method::Kill | Method::Stop => Ok(()),
         }
     }
 
@@ -214,7 +212,6 @@ impl<'a> Injection<'a> {
                 let requests = self.requests(kind, StartMode::Inject).into_iter();
                 Undo::StopFault { nodes: requests.flat_map(|(nodes, _)| nodes).collect() }
             }
-            Method::Untimed(kind) => Undo::StopUntimedFault { fault: kind.clone(), nodes },
             Method::Command(_) | Method::Kill => Undo::StartNodes { nodes },
             Method::Stop => Undo::Continue { processes },
             Method::DropPackets => Undo::PassPackets { processes },
@@ -235,13 +232,6 @@ impl<'a> Injection<'a> {
             Method::Admin(kind) => {
                 retry(START_TIMEOUT, async || self.start(kind, StartMode::Inject).await).await
             }
-            Method::Untimed(kind) => {
-                let cluster = self.context.cluster()?;
-                let start = async |node: &u64| {
-                    Admin::of_node(&cluster, *node)?.start_untimed_fault(kind).await
-                };
-                try_join_all(self.nodes.iter().map(start)).await.map(drop)
-            }
             Method::Command(command) => {
                 self.context.operator.stop_nodes(command, &self.nodes).await
             }
@@ -260,7 +250,7 @@ impl<'a> Injection<'a> {
     /// Watches the nodes from outside for at most `timeout`. Returns those on which the fault had no effect.
     pub async fn unaffected_nodes(&self, timeout: Duration) -> anyhow::Result<Vec<u64>> {
         let kind = match &self.method {
-            Method::Admin(kind) | Method::Untimed(kind) => kind,
+            Method::Admin(kind) => kind,
             Method::Command(_) | Method::Kill => &FaultKind::Crash,
             Method::Stop | Method::DropPackets => &FaultKind::Blackhole,
         };
@@ -363,15 +353,15 @@ fn choose_method(
     let has_pids = nodes.iter().any(|id| cluster.node(*id).is_ok_and(|node| node.pid.is_some()));
     let substitute = |kind: FaultKind| {
         let name = kind.name();
-        let (method, warning) = admin_api_method(context, kind, nodes).map_err(|error| {
+        let method = admin_api_method(context, kind, nodes).map_err(|error| {
             anyhow!("{error:#}. The drill cannot send a signal instead, because {no_signal_reason}")
         })?;
         let notice =
             format!("{no_signal_reason}, so a {name} fault is injected instead of a signal");
-        Ok((method, warning.or(has_pids.then_some(notice))))
+        Ok((method, has_pids.then_some(notice)))
     };
     match disruption {
-        Disruption::Admin(kind) => admin_api_method(context, kind.clone(), nodes),
+        Disruption::Admin(kind) => Ok((admin_api_method(context, kind.clone(), nodes)?, None)),
         Disruption::Kill | Disruption::OldDisk if is_local && can_restart => {
             Ok((Method::Kill, None))
         }
@@ -389,7 +379,7 @@ fn admin_api_method(
     context: &TrialContext,
     kind: FaultKind,
     nodes: &[u64],
-) -> anyhow::Result<(Method, Option<String>)> {
+) -> anyhow::Result<Method> {
     let cluster = context.cluster()?;
     let needs_peers = matches!(kind, FaultKind::Isolate { traffic } if traffic != Traffic::Control);
     ensure!(
@@ -406,32 +396,21 @@ fn admin_api_method(
         .filter(|node| is_pause || nodes.contains(node));
     let settings = &context.survey.allow_faults;
     let Some(refusing) = involved.find(|node| settings.get(node) != Some(&Some(true))) else {
-        return Ok((Method::Admin(kind), None));
+        return Ok(Method::Admin(kind));
     };
-    let has_untimed_route = match kind {
-        FaultKind::Blackhole => true,
-        FaultKind::Clock { .. } | FaultKind::FullDisk => cluster.control.is_some(),
-        _ => false,
-    };
+    // A node accepts a blackhole unless its configuration forbids faults.
+    let is_exempt = kind == FaultKind::Blackhole
+        && context.scenario.is_preset
+        && !context.args.schedule.unattended;
     let or_commands = if kind == FaultKind::Crash && !context.args.schedule.unattended {
         ", or give --stop-node and --start-node"
     } else {
         ""
     };
     ensure!(
-        context.scenario.is_preset && has_untimed_route && !context.args.schedule.unattended,
+        is_exempt,
         "node {refusing} does not accept faults: set allow_faults = true in its configuration (in a topology, under \
          [node_settings]) and restart it{or_commands}. `meridian drill evacuate` needs no faults"
     );
-    let older = nodes.iter().find(|node| !settings.contains_key(*node));
-    if older.is_none() && kind == FaultKind::Blackhole {
-        return Ok((Method::Admin(kind), None));
-    }
-    let refusing = older.copied().unwrap_or(refusing);
-    let warning = format!(
-        "node {refusing} does not have allow_faults = true, so the {} fault has no deadline: if this drill is killed, \
-         it lasts until `meridian drill cleanup`",
-        kind.name()
-    );
-    Ok((Method::Untimed(kind), Some(warning)))
+    Ok(Method::Admin(kind))
 }

@@ -33,8 +33,6 @@ const CUT_READ_TIMEOUT: Duration = Duration::from_secs(5);
 const REREAD_MAX: usize = 100;
 /// A router's move is attributed to a fault that ended at most this long before it.
 const CAUSE_AGE_MAX: Nanos = 3 * SECOND;
-/// Where responses name no region, this many served calls prove that the router has left a region that is down.
-const TAKEOVER_CALLS: usize = 8;
 
 #[derive(Debug, Default)]
 pub struct FailoverObservations {
@@ -66,8 +64,6 @@ pub struct Observer<'a, 'context> {
     previous: Option<PreviousRegion>,
     /// The writes that were missing at the last read of a cut, by the time of their acknowledgement.
     missing: BTreeMap<Nanos, (Key, Write)>,
-    /// Whether the responses before the steps named their region.
-    has_named_regions: bool,
     /// A client of each node, by region. They keep their connections between reads.
     node_clients: Vec<Vec<Arc<Client>>>,
     /// Each failed read makes the next one use another node.
@@ -103,7 +99,6 @@ impl<'a, 'context> Observer<'a, 'context> {
             serving,
             previous: None,
             missing: BTreeMap::new(),
-            has_named_regions: seen.is_some(),
             node_clients,
             failed_reads: Cell::new(0),
             observed: FailoverObservations::default(),
@@ -174,20 +169,8 @@ impl<'a, 'context> Observer<'a, 'context> {
                 call.started >= since && call.region.is_some_and(|region| region != serving)
             });
         let elsewhere = elsewhere.filter(|call| call.region != lingering);
-        if let Some(first) = elsewhere.min_by_key(|call| call.ended) {
-            return Some((first.region?, first.ended, self.context.clock.now()));
-        }
-        if self.has_named_regions {
-            return None;
-        }
-        // Routers of earlier versions name no region.
-        let done = self.find_event(|event| event.is_outage && event.ended.is_none())?.done?;
-        let after: Vec<Record> =
-            served(done).filter(|call| call.started >= done && call.region.is_none()).collect();
-        let first =
-            after.iter().map(|call| call.ended).min().filter(|_| after.len() >= TAKEOVER_CALLS)?;
-        let next = (0..self.cluster.regions.len()).find(|index| *index != usize::from(serving))?;
-        Some((u8::try_from(next).ok()?, first, done))
+        let first = elsewhere.min_by_key(|call| call.ended)?;
+        Some((first.region?, first.ended, self.context.clock.now()))
     }
 
     async fn record_failover(&mut self, to: u8, time: Nanos, until: Nanos) -> anyhow::Result<()> {

@@ -180,10 +180,9 @@ fn response_of(outcome: Outcome) -> Response {
         Outcome::Failed { code, body } => (code, body),
     };
     Response::Refused(match code.as_str() {
-        "UnknownOperationException" => "the nodes are of a release before 0.5.0".to_owned(),
+        "UnknownOperationException" => "the endpoint does not support probes".to_owned(),
         "ResourceNotFoundException" => {
-            "the table is being created or deleted, a load balancer leads to a region without it, or the router \
-             is of a release before 0.5.0"
+            "the table is being created or deleted, or a load balancer leads to a region without it"
                 .to_owned()
         }
         "ValidationException" => error_message(&body).unwrap_or(&code).to_owned(),

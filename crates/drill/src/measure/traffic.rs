@@ -16,7 +16,7 @@ use meridian_admin::types::{Interruption, RouterTraffic, TableTraffic};
 use meridian_client::cluster_file::Cluster;
 use meridian_client::operator_key;
 
-use crate::cluster::admin::{Admin, QUICK_TIMEOUT};
+use crate::cluster::admin::Admin;
 use crate::measure::rpo_rto::MS;
 use crate::workload::record::{Clock, Nanos};
 
@@ -87,11 +87,10 @@ pub async fn read(cluster: &Cluster, clock: Clock) -> Vec<Reading> {
 async fn query(cluster: &Cluster, router: &str) -> Result<RouterTraffic, String> {
     let response = async {
         let admin = Admin::new(router, cluster.secret.as_ref())?;
-        admin.send_if_known(&calls::router_traffic(), QUICK_TIMEOUT).await
+        admin.send(&calls::router_traffic()).await
     };
     match response.await {
-        Ok(Some(counts)) => Ok(counts),
-        Ok(None) => Err("is of a release before 0.6.0, which counts no requests".to_owned()),
+        Ok(counts) => Ok(counts),
         Err(error) if operator_key::get().is_some() => Err(format!(
             "did not report its counts ({error:#}); routers accept only the cluster secret, so give \
              --cluster-secret-file instead of an access key"

@@ -80,7 +80,7 @@ impl Activity {
         let call = calls::drill_lease();
         let (lease, regions) =
             tokio::join!(timeout(QUERY_TIMEOUT, nodes.send(&call)), read_regions(&nodes));
-        let holder = lease.ok().and_then(Result::ok).flatten().and_then(|lease| lease.holder);
+        let holder = lease.ok().and_then(Result::ok).and_then(|lease| lease.holder);
         // The lease of a drill that was killed can remain for long while the cluster undoes it.
         let drill = holder
             .filter(|holder| !holder.is_undoing)
@@ -95,7 +95,7 @@ impl Activity {
         let call = calls::runs(&query);
         let (runs, regions) =
             tokio::join!(timeout(QUERY_TIMEOUT, nodes.send(&call)), read_regions(&nodes));
-        self.runs = runs.ok().and_then(Result::ok).flatten().unwrap_or_default().runs;
+        self.runs = runs.ok().and_then(Result::ok).unwrap_or_default().runs;
         self.regions.extend(regions);
     }
 
@@ -156,7 +156,7 @@ fn move_near(region: &Region, at_ms: u64) -> Option<String> {
 async fn read_regions(nodes: &AnyNode) -> Vec<Region> {
     let call = calls::regions();
     let listed = timeout(QUERY_TIMEOUT, nodes.send(&call)).await;
-    listed.ok().and_then(Result::ok).flatten().map(|listed| listed.regions).unwrap_or_default()
+    listed.ok().and_then(Result::ok).map(|listed| listed.regions).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -365,10 +365,10 @@ impl Reports {
                 .ok()?
                 .ok()
         };
-        let status = status.await.unwrap_or_default();
+        let status = status.await;
         let now = seconds(canary.clock.now(), outage.t0);
-        if let Some(moves) = status.moves {
-            let moves = moves.iter().map(|change| {
+        if let Some(status) = status {
+            let moves = status.moves.iter().map(|change| {
                 let label = format!("router moved to {} ({})", change.to, change.reason);
                 (now - change.age_ms as f64 / 1000.0, label)
             });

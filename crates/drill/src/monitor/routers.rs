@@ -111,7 +111,7 @@ async fn is_ready(admin: &Admin) -> bool {
 async fn client_url(cluster: &Cluster, admin_url: &str) -> anyhow::Result<String> {
     let admin = Admin::new(admin_url, cluster.secret.as_ref())?;
     let status = admin.send(&calls::router_status()).await?;
-    let port = status.client_port.context("its release does not report its port for clients")?;
+    let port = status.client_port.context("it does not report its port for clients")?;
     url_like(&cluster.router, admin_url, port)
 }
 

@@ -71,7 +71,7 @@ impl RunStore {
         if !self.has_warned.replace(true) {
             meridian_client::stderr::line(format!(
                 "warning: cannot store an outage in the cluster, so `meridian report` lacks it until a retry \
-                 succeeds: {reason}. This needs admin credentials, such as --cluster-secret-file, and feature level 4"
+                 succeeds: {reason}. This needs admin credentials, such as --cluster-secret-file"
             ));
         }
     }

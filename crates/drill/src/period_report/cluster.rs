@@ -11,14 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use meridian_admin::calls::{self, Call};
-use meridian_admin::client::{AdminClient, CallError};
+use meridian_admin::calls;
+use meridian_admin::client::AdminClient;
 use meridian_admin::members::{refresh_members_with, signed_client};
 use meridian_admin::types::{
     ClusterStatus, Objectives, OutageRecords, RecoveryHistory, RegionOutage, RegionState, Regions,
     Runs, RunsQuery, Tables,
 };
-use meridian_admin::{Body, ErrorCode, objectives, readiness};
+use meridian_admin::{objectives, readiness};
 use meridian_client::cluster_file::{Cluster, Region};
 
 use super::events::is_same_absence;
@@ -27,18 +27,16 @@ use super::evidence::{ClusterName, Evidence, Period};
 /// Longest wait for a node while the most current one is chosen.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// The feature level from which a cluster records runs and stores objectives.
-const RECORDING_LEVEL: u32 = 4;
 
-/// The responses of one node. Those that its release lacks are `None`.
+/// The responses of one node.
 struct Responses {
     regions: Regions,
     status: ClusterStatus,
     tables: Tables,
-    runs: Option<Runs>,
-    objectives: Option<Objectives>,
-    history: Option<RecoveryHistory>,
-    outage_records: Option<OutageRecords>,
+    runs: Runs,
+    objectives: Objectives,
+    history: RecoveryHistory,
+    outage_records: OutageRecords,
 }
 
 pub(super) async fn collect(known: &Cluster, period: Period) -> anyhow::Result<Evidence> {
@@ -88,10 +86,10 @@ async fn query_region(
         regions,
         status: client.send(&calls::status()).await?,
         tables: client.send(&calls::tables()).await?,
-        runs: send_if_supported(&client, &calls::runs(&query)).await?,
-        objectives: send_if_supported(&client, &calls::objectives()).await?,
-        history: send_if_supported(&client, &calls::recovery_history()).await?,
-        outage_records: send_if_supported(&client, &calls::outage_records()).await?,
+        runs: client.send(&calls::runs(&query)).await?,
+        objectives: client.send(&calls::objectives()).await?,
+        history: client.send(&calls::recovery_history()).await?,
+        outage_records: client.send(&calls::outage_records()).await?,
     })
 }
 
@@ -115,57 +113,36 @@ async fn most_current_node(
     responding.into_iter().max_by_key(|(_, regions)| regions.applied).ok_or(failure)
 }
 
-async fn send_if_supported<R: Body>(
-    client: &AdminClient,
-    call: &Call<R>,
-) -> Result<Option<R>, CallError> {
-    match client.send(call).await {
-        Err(CallError::Refused { code: ErrorCode::UnknownRoute, .. }) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
 fn merge_responses(mut responses: Vec<Responses>) -> Evidence {
     responses.sort_by_key(|response| Reverse(response.regions.applied));
     let mut evidence = Evidence { cluster: cluster_name(&responses), ..Evidence::default() };
-    if evidence.cluster.feature_level.is_none_or(|level| level < RECORDING_LEVEL) {
-        evidence.notes.push(format!(
-            "Below feature level {RECORDING_LEVEL}, the cluster stores no runs and no objectives, and only the last \
-             restore tests of each table. Give the directories of drill and monitor reports with --include."
-        ));
-    }
     if let Some(newest) = responses.first() {
         add_last_outages(newest, &mut evidence);
     }
     evidence.objectives =
-        objectives::merged(responses.iter().filter_map(|it| it.objectives.clone()).collect());
+        objectives::merged(responses.iter().map(|it| it.objectives.clone()).collect());
     let mut runs = BTreeMap::new();
     for response in responses {
-        let stored = response.runs.unwrap_or_default();
+        let stored = response.runs;
         for run in stored.runs {
             runs.entry(run.id.clone()).or_insert(run);
         }
         evidence.runs_dropped_until_ms =
             evidence.runs_dropped_until_ms.max(stored.dropped_until_ms);
         let region = response.regions.own;
-        if response.objectives.is_some_and(|it| it.objectives != evidence.objectives.objectives) {
+        if response.objectives.objectives != evidence.objectives.objectives {
             evidence.gaps.push(format!(
                 "Region {region} has missed a change of the objectives, so those of its regional tables are missing."
             ));
         }
         add_copies(&region, response.tables, &mut evidence);
-        add_records(response.outage_records.unwrap_or_default(), &mut evidence.outage_records);
-        let Some(history) = response.history else {
-            evidence.notes.push(format!(
-                "The release of region {region} does not list its restore tests; see `meridian admin backup status`."
-            ));
-            continue;
-        };
+        add_records(response.outage_records, &mut evidence.outage_records);
+        let history = response.history;
         evidence.restore_tests.extend(history.restore_tests);
         evidence.tests_dropped_until_ms =
             evidence.tests_dropped_until_ms.max(history.tests_dropped_until_ms);
     }
-    evidence.runs = runs.into_values().map(super::legacy::convert_run).collect();
+    evidence.runs = runs.into_values().map(crate::legacy::convert_run).collect();
     evidence
 }
 
@@ -213,11 +190,9 @@ fn cluster_name(responses: &[Responses]) -> ClusterName {
 }
 
 fn add_last_outages(newest: &Responses, evidence: &mut Evidence) {
-    if let Some(history) = &newest.history {
-        evidence.last_outages.clone_from(&history.outages);
-    }
+    evidence.last_outages.clone_from(&newest.history.outages);
     for region in newest.regions.regions.iter().filter(|region| region.state == RegionState::Lost) {
-        if region.endpoints.as_ref().is_some_and(Vec::is_empty) {
+        if region.endpoints.is_empty() {
             evidence.removed_regions.insert(region.name.clone(), region.since_ms);
         }
         evidence.last_outages.push(RegionOutage {

@@ -33,12 +33,12 @@ impl Period {
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct ClusterName {
     pub id: Option<String>,
-    /// When it was initialised. Null before release 0.6.0.
+    /// When it was initialised.
     pub created_ms: Option<u64>,
     pub regions: Vec<String>,
     /// The releases of its nodes.
     pub versions: BTreeSet<String>,
-    pub feature_level: Option<u32>,
+    pub feature_level: u32,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -57,7 +57,7 @@ pub(super) struct Evidence {
     pub restore_tests: Vec<RestoreTest>,
     pub tests_dropped_until_ms: Option<u64>,
     pub outage_records: OutageRecords,
-    /// The outages that follow from the present state of the regions. Older clusters know no others.
+    /// The outages that follow from the present state of the regions.
     pub last_outages: Vec<RegionOutage>,
     /// When each removed region was marked Lost. It never returns, but its outage does not continue into later periods.
     pub removed_regions: BTreeMap<String, u64>,
@@ -91,8 +91,7 @@ impl Evidence {
     fn check_outage_records(&mut self, period: Period) {
         let Some(since_ms) = self.outage_records.recorded_since_ms else {
             self.gaps.push(
-                "Outages may be missing, because the cluster records them only from feature level 5. Upgrade every \
-                 node, and check the level with `meridian admin status`."
+                "Outages may be missing, because the cluster has not begun to record them; see `meridian status`."
                     .to_owned(),
             );
             return;

@@ -17,9 +17,9 @@ use meridian_admin::types::{Figure, Run, RunKind, RunVerdict, TableResult};
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::KIND;
 use super::evidence::{ClusterName, Evidence, Period};
-use super::{KIND, legacy, unix_ms};
-use crate::cli::times::parse_time_ms;
+use crate::legacy;
 use crate::report::count_of;
 use crate::report::history::{REPORT_FILE, parse_report, read_report};
 
@@ -34,7 +34,7 @@ const DATE_ERROR_MS: u64 = 1000;
 #[derive(PartialEq)]
 enum Origin {
     ThisCluster,
-    /// The file is that of a monitor, or of a release before 0.6.0.
+    /// The file names no cluster, like that of a monitor.
     Unnamed,
     /// A temporary playground or another cluster.
     Elsewhere,
@@ -155,7 +155,7 @@ fn read(
     ensure!(report["schema"] == 1, "it is not the report of a drill or a monitor");
     let scenario = report["scenario"].as_str().context("it has no scenario")?;
     let trials = report["trials"].as_array().context("it has no trials")?;
-    let began_ms = began_ms(&report, file)?;
+    let began_ms = legacy::began_ms(&report, file)?;
     let worst = |name: &str| -> Option<u64> {
         if let Ok(figure) = Figure::deserialize(&report["figures"][name]) {
             return figure.upper_bound();
@@ -180,7 +180,7 @@ fn read(
         region: regions.first().filter(|_| regions.len() == 1).map(|region| (*region).to_owned()),
         began_ms,
         ended_ms: began_ms,
-        verdict: verdict(&report, trials),
+        verdict: legacy::verdict(&report, trials),
         reason: (!reasons.is_empty()).then(|| reasons.join(" ")),
         version: nodes.iter().find_map(|node| node["version"].as_str()).map(str::to_owned),
         rto_ms: worst("rto_ms"),
@@ -203,11 +203,8 @@ fn read(
 }
 
 fn origin(report: &Value, run: &Run, cluster: &ClusterName) -> Origin {
-    // Older releases wrote this name if a drill was rejected before its scenario was known.
-    let has_no_scenario = run.scenario == "drill" && report["trials"][0].is_null();
-    let changed_nothing = report["effect"]["changed_nothing"].as_bool().unwrap_or_else(|| {
-        has_no_scenario || legacy::convert_run(run.clone()).verdict == RunVerdict::Skipped
-    });
+    let stated = report["effect"]["changed_nothing"].as_bool();
+    let changed_nothing = stated.unwrap_or_else(|| legacy::changed_nothing(report, run));
     let is_skipped = run.verdict == RunVerdict::Skipped;
     if report["cluster"]["is_temporary"] == true {
         return Origin::Elsewhere;
@@ -219,32 +216,6 @@ fn origin(report: &Value, run: &Run, cluster: &ClusterName) -> Origin {
         Some((named, own)) if named == own => Origin::ThisCluster,
         Some(_) => Origin::Elsewhere,
         None => Origin::Unnamed,
-    }
-}
-
-/// The start time of a run. Releases before 0.3.0 recorded no date, so it is then derived from the file.
-fn began_ms(report: &Value, file: &Path) -> anyhow::Result<u64> {
-    let kept_as = || {
-        let name = file.parent()?.file_name()?.to_str()?;
-        let time = format!("{}:{}:{}", name.get(..13)?, name.get(13..15)?, name.get(15..18)?);
-        parse_time_ms(&time).ok()
-    };
-    let recorded = report["environment"]["date"].as_str().and_then(|date| parse_time_ms(date).ok());
-    match recorded.or_else(kept_as) {
-        Some(ms) => Ok(ms),
-        None => Ok(unix_ms(file.metadata()?.modified()?)),
-    }
-}
-
-/// The verdict of a run. Releases before 0.3.0 recorded none, so it is then derived from the trials.
-fn verdict(report: &Value, trials: &[Value]) -> RunVerdict {
-    let is_sound = |trial: &Value| {
-        trial["rto_ms"].is_number() && trial["lost"] == 0 && trial["regions_equal"] == true
-    };
-    match report["recorded_verdict"].as_str().or(report["verdict"].as_str()) {
-        Some(name) => RunVerdict::from(name.to_owned()),
-        None if !trials.is_empty() && trials.iter().all(is_sound) => RunVerdict::Passed,
-        None => RunVerdict::Failed,
     }
 }
 

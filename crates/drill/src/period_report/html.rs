@@ -173,7 +173,7 @@ fn head(summary: &Summary) -> String {
     let version = format!(
         "{}, feature level {}",
         if versions.is_empty() { "unknown" } else { versions.as_str() },
-        cluster.feature_level.unwrap_or(1)
+        cluster.feature_level
     );
     let period = summary.describe_period();
     let name = format!("{id} ({})", cluster.regions.join(", "));

@@ -16,7 +16,6 @@ mod events;
 mod evidence;
 mod files;
 mod html;
-mod legacy;
 mod observations;
 mod outages;
 mod summary;

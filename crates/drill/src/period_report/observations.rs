@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - Among the observers of one event, the worse figure wins, and a miss that any of them saw remains a miss.
-//! - An RPO of zero from a release before 0.6.0 is no measurement, because those releases also wrote it for "unknown".
+//! - An RPO of zero is no measurement in a run that also stored zero for "unknown".
 //!
 //! Tested by `period_report/tests`.
 
@@ -15,9 +15,8 @@ use meridian_admin::types::{
 
 use super::events::{Event, EventKind};
 use super::evidence::Evidence;
+use crate::legacy;
 
-/// Before 0.6.0, a table was probed at least once a second, or else once in this time for each table of the run.
-const OLD_PROBE_INTERVAL_MS_PER_TABLE: u64 = 20;
 /// A monitor counts a table as down from the loss of a region, but may complete its first probe only this much later.
 const FIRST_PROBE_MS_MAX: u64 = 2_000;
 
@@ -139,7 +138,7 @@ fn of_result(run: &Run, result: &TableResult, is_loss: bool) -> Observation {
     // A monitor learns the stranded writes only if it sees the failback.
     let is_expected = is_loss && run.kind != RunKind::Outage;
     let exposure = |value: Option<u64>| match value {
-        Some(0) if is_before_0_6(run) => None,
+        Some(0) if legacy::has_ambiguous_zeros(run) => None,
         Some(value) => Some(Figure::measured(value)),
         None => is_expected.then(|| Figure::unknown("the run did not measure it")),
     };
@@ -175,8 +174,7 @@ fn rto_of(run: &Run, result: &TableResult, is_loss: bool) -> Figure {
     match (&result.outcome, result.rto_ms) {
         // Zero means that no probe failed, so the interval of the probes is the bound.
         (TableOutcome::Unaffected, Some(0)) => {
-            let tables = (run.tables.len() as u64).saturating_add(run.tables_omitted);
-            let interval_ms = tables.saturating_mul(OLD_PROBE_INTERVAL_MS_PER_TABLE).max(1000);
+            let interval_ms = legacy::probe_interval_ms(run);
             let met_ms = limit_ms.filter(|_| result.is_met == Some(true));
             Figure::AtMost { value: interval_ms.min(met_ms.unwrap_or(u64::MAX)) }
         }
@@ -195,15 +193,6 @@ fn rto_of(run: &Run, result: &TableResult, is_loss: bool) -> Figure {
         (TableOutcome::Recovered, Some(value)) if value > 0 => Figure::measured(value),
         _ => Figure::unknown("the run did not measure it"),
     }
-}
-
-/// Whether any node of the run had an older release, or none reported its release.
-fn is_before_0_6(run: &Run) -> bool {
-    let is_older = |version: &str| {
-        let numbers = version.split('.').take(2).map(|number| number.parse().unwrap_or(0));
-        Vec::<u32>::from_iter(numbers) < vec![0, 6]
-    };
-    run.version.as_ref().is_none_or(|versions| versions.split(", ").any(is_older))
 }
 
 pub(super) fn is_down(result: &TableResult) -> bool {

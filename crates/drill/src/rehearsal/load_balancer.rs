@@ -56,7 +56,7 @@ async fn a_drill_that_could_not_follow_its_clients_changes_nothing() {
     };
     tokio::join!(
         refusal(Plant::SpreadingBalancer, EVACUATE, "spreads its connections over away and home"),
-        refusal(Plant::OldVersion, BLACK_HOLE, "name no region"),
+        refusal(Plant::FilteringBalancer, BLACK_HOLE, "name no region"),
         refusal(
             Plant::Nothing,
             &other_region,

@@ -18,14 +18,12 @@ pub(super) enum Plant {
     Redundant,
     /// A node accepts a fault and continues to serve.
     IgnoresFaults,
-    /// Nodes and router are of a version without timed faults.
-    OldVersion,
-    /// The cluster is at feature level 4.
-    NotFinalized,
     /// The nodes have `allow_faults = false`.
     ForbidsFaults,
     /// The nodes' configuration does not state `allow_faults`.
     NoFaultSetting,
+    /// As `NoFaultSetting`, and the table `orders` has no replicas.
+    Unprepared,
     /// An operator performs a failback and another failover while the drill's fault lasts.
     Intervention,
     /// Traffic returns to a region that lacks the latest writes.
@@ -42,6 +40,8 @@ pub(super) enum Plant {
     GradualBalancer,
     /// The load balancer alternates between the regions.
     SpreadingBalancer,
+    /// The load balancer drops the header that names the responding region.
+    FilteringBalancer,
     /// After the failover, the router throttles every batch and most other requests. The failback is refused for as long
     /// as the load lasts.
     OverloadedSurvivor,

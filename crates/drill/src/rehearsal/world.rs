@@ -17,9 +17,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use meridian_admin::Body;
 use meridian_admin::types::{
-    self, ClusterStatus, Digest, Evacuation, Failback, ItemPage, NodeState, NodeStatus, Partition,
-    PartitionStatus, RegionState, RegionSummary, Regions, RouterStatus, StrandedOutcome,
-    StrandedWrite, Table, Tables, VersionedItem,
+    self, ClusterStatus, Digest, DrillLease, Evacuation, Failback, ItemPage, LeaseHolder,
+    NodeState, NodeStatus, Partition, PartitionStatus, RegionState, RegionSummary, Regions,
+    RouterStatus, StrandedOutcome, StrandedWrite, Table, Tables, VersionedItem,
 };
 use meridian_client::http::{NODE_HEADER, REGION_HEADER};
 use serde_json::{Value, json};
@@ -87,6 +87,7 @@ pub(super) struct World {
     overloaded_at: Option<Instant>,
     /// The response that [`Plant::LosesFailbackResponse`] has withheld.
     lost_response: Option<Failback>,
+    lease_holder: Option<LeaseHolder>,
 }
 
 pub(super) type Shared = Arc<Mutex<World>>;
@@ -130,6 +131,7 @@ impl World {
             moved_at: None,
             evacuated_at: None,
             lost_response: None,
+            lease_holder: None,
             balanced_requests: 0,
             overload_requests: 0,
             overloaded_at: None,
@@ -301,7 +303,6 @@ impl World {
 
     /// Null for a route that does not exist.
     fn admin(&mut self, at: usize, path: &str, body: &Value) -> Value {
-        let (path, _) = path.split_once('?').unwrap_or((path, ""));
         let words: Vec<&str> = path.trim_matches('/').split('/').collect();
         match words.as_slice() {
             ["health", _] => json!({}),
@@ -315,9 +316,11 @@ impl World {
                         ..Default::default()
                     },
                 );
-                Regions { regions: regions.collect(), ..Default::default() }.to_json()
+                let region_failure_policy = types::FailurePolicy::Auto;
+                Regions { regions: regions.collect(), region_failure_policy, ..Default::default() }
+                    .to_json()
             }
-            ["admin", "tables"] if self.plant == Plant::OldVersion => {
+            ["admin", "tables"] if self.plant == Plant::Unprepared => {
                 let tables = vec![Table { name: "orders".into(), ..Default::default() }];
                 Tables { tables, ..Default::default() }.to_json()
             }
@@ -333,21 +336,22 @@ impl World {
             }
             ["admin", "tables"] => Tables::default().to_json(),
             ["admin", "faults", verb @ ..] => {
-                if !verb.is_empty() && body["dry_run"] != true && self.plant != Plant::IgnoresFaults
-                {
+                let is_change = matches!(verb, ["start" | "stop"]) && body["dry_run"] != true;
+                if is_change && self.plant != Plant::IgnoresFaults {
                     self.regions[at].hole_since = (verb == ["start"]).then(Instant::now);
                 }
                 let region = self.regions[at].name;
+                let is_set = !matches!(self.plant, Plant::NoFaultSetting | Plant::Unprepared);
                 json!({
                     "node": at, "region": region, "zone": "a", "pid": 0, "faults": [],
-                    "allow_faults": !matches!(self.plant, Plant::ForbidsFaults | Plant::NoFaultSetting),
-                    "is_allow_faults_set": self.plant != Plant::NoFaultSetting,
+                    "allow_faults": is_set && self.plant != Plant::ForbidsFaults,
+                    "is_allow_faults_set": is_set,
                 })
             }
-            ["admin", "blackhole"] => {
-                self.regions[at].hole_since = body["on"].as_bool().unwrap().then(Instant::now);
-                json!({})
-            }
+            ["admin", "drill", verb @ ..] => self.lease(verb, body).to_json(),
+            ["admin", "runs"] => types::Runs::default().to_json(),
+            ["admin", "runs", "record"] => json!({}),
+            ["admin", "objectives"] => types::Objectives::default().to_json(),
             ["admin", "region", name, "restore"] if self.plant == Plant::LosesFailbackResponse => {
                 if let Some(previous) = &self.lost_response {
                     return Failback { unchanged: true, ..previous.clone() }.to_json();
@@ -363,6 +367,29 @@ impl World {
             ["admin", "dump", _] => self.dump(at).to_json(),
             _ => Value::Null,
         }
+    }
+
+    /// The lease never expires.
+    fn lease(&mut self, verb: &[&str], body: &Value) -> DrillLease {
+        let is_holder = self.lease_holder.as_ref().is_some_and(|holder| body["id"] == holder.id);
+        let is_granted = match verb {
+            ["acquire"] if is_holder || self.lease_holder.is_none() => {
+                let id = text(&body["id"]);
+                let duration_ms = body["duration_ms"].as_u64().unwrap();
+                self.lease_holder = Some(LeaseHolder { id, duration_ms, ..Default::default() });
+                true
+            }
+            ["renew"] if is_holder => {
+                self.lease_holder.as_mut().unwrap().revision += 1;
+                true
+            }
+            ["release"] if is_holder => {
+                self.lease_holder = None;
+                true
+            }
+            _ => false,
+        };
+        DrillLease { is_supported: true, is_granted, holder: self.lease_holder.clone() }
     }
 
     fn status(&self, node: usize) -> ClusterStatus {
@@ -386,11 +413,16 @@ impl World {
                 replicas: vec![at as u64],
                 ..Default::default()
             };
-            PartitionStatus { info, table: Some(self.table.clone()), ..Default::default() }
+            PartitionStatus {
+                info,
+                table: Some(self.table.clone()),
+                has_majority: true,
+                ..Default::default()
+            }
         });
         ClusterStatus {
             cluster_id: Some("world".into()),
-            feature_level: Some(if self.plant == Plant::NotFinalized { 4 } else { 5 }),
+            feature_level: 5,
             node: node as u64,
             nodes: nodes.collect(),
             regions: regions.collect(),
@@ -462,7 +494,7 @@ impl World {
                 self.deliver(at, change);
             }
         }
-        self.regions[at].epoch += if self.regions[at].state == "Active" { 3 } else { 2 };
+        self.regions[at].epoch += if self.regions[at].state == "Active" { 1 } else { 2 };
         self.regions[at].state = "Active";
         self.routed = 0;
         if !std::mem::take(&mut self.regions[at].evacuated) {
@@ -582,7 +614,7 @@ async fn answer(
     role: Role,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, !> {
-    let path = request.uri().to_string();
+    let path = request.uri().path().to_owned();
     let target =
         request.headers().get("x-amz-target").map(|name| name.to_str().unwrap().to_owned());
     let body = request.into_body().collect().await.unwrap().to_bytes();
@@ -592,19 +624,15 @@ async fn answer(
         table.clone_into(&mut lock(&world).table);
     }
     let operation = target.as_deref().and_then(|name| name.rsplit('.').next()).unwrap_or_default();
-    let (is_old, routed) = {
+    let (plant, routed) = {
         let world = lock(&world);
-        (world.plant == Plant::OldVersion, world.routed)
+        (world.plant, world.routed)
     };
     if path.ends_with("/restore") {
         sleep(FAILBACK_DELAY).await;
     }
     let mut response = Response::builder();
     let (status, answer) = match role {
-        Role::Admin(_) if is_old && path.starts_with("/admin/faults") => (404, json!({})),
-        Role::Admin(_) if path.starts_with("/admin/drill") || path.starts_with("/admin/runs") => {
-            (404, json!({}))
-        }
         Role::Client(at) => serve_client(&world, at, operation, &body).await,
         Role::Admin(at) => {
             let answer = lock(&world).admin(at, &path, &body);
@@ -617,7 +645,7 @@ async fn answer(
         }
         Role::Balancer => {
             let at = lock(&world).balance();
-            if !is_old {
+            if plant != Plant::FilteringBalancer {
                 response = response.header(REGION_HEADER, lock(&world).regions[at].name);
             }
             tokio::select! {
@@ -625,13 +653,9 @@ async fn answer(
                 () = moved(&world, at) => (502, Value::Null),
             }
         }
-        Role::Router if is_probe && is_old => {
-            (400, json!({ "__type": "x#UnknownOperationException" }))
-        }
         Role::Router if is_probe && body["TableName"] != "carts" => {
             serve_client(&world, 0, operation, &body).await
         }
-        Role::RouterAdmin if path.ends_with("/traffic") && is_old => (404, json!({})),
         Role::RouterAdmin if path.ends_with("/traffic") => (200, lock(&world).traffic().to_json()),
         Role::RouterAdmin => {
             let world = lock(&world);
@@ -647,11 +671,12 @@ async fn answer(
         Role::Router if lock(&world).throttles(operation) => {
             (400, json!({ "__type": "x#ThrottlingException" }))
         }
-        Role::Router if lock(&world).is_redundant() => lock(&world).operate(0, operation, &body),
+        Role::Router if lock(&world).is_redundant() => {
+            response = response.header(REGION_HEADER, lock(&world).regions[0].name);
+            lock(&world).operate(0, operation, &body)
+        }
         Role::Router => {
-            if !is_old {
-                response = response.header(REGION_HEADER, lock(&world).regions[routed].name);
-            }
+            response = response.header(REGION_HEADER, lock(&world).regions[routed].name);
             tokio::select! {
                 answer = serve_client(&world, routed, operation, &body) => answer,
                 () = moved(&world, routed) => (500, json!({ "__type": "x#InternalServerError" })),

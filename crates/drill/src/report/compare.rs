@@ -193,7 +193,7 @@ mod tests {
     use crate::report::{Report, Trial, TrialReport};
 
     #[test]
-    fn a_report_of_an_earlier_release_is_compared_with_the_latest() {
+    fn a_report_with_only_the_required_fields_is_compared_with_the_latest() {
         let folder = tempfile::tempdir().unwrap();
         let trial = |rto_ms| TrialReport {
             trial: Trial { rto_ms, ..Trial::default() },
@@ -204,7 +204,7 @@ mod tests {
         let report =
             Report { scenario: "region-loss".into(), rate: 300.0, trials, ..Report::default() };
         report.write(folder.path()).unwrap();
-        let old = Path::new(env!("CARGO_MANIFEST_DIR")).join("samples/report-0.2.0.json");
+        let old = Path::new(env!("CARGO_MANIFEST_DIR")).join("samples/report-1.json");
         let comparison = Comparison::read(&[old], folder.path()).unwrap();
         let table = comparison.table();
         let lines: Vec<String> = table

@@ -43,7 +43,7 @@ pub fn copy_to_history(directory: &Path) -> anyhow::Result<Option<PathBuf>> {
     directory.join(REPORT_FILE).is_file().then(|| copy(directory)).transpose().with_context(failed)
 }
 
-/// Keeps the previous report before a new run replaces it. That report may be of a release without a history.
+/// Keeps the previous report before a new run replaces it. The history may still lack it.
 ///
 /// If the copy fails, the report's files get a suffix such as `.previous-1`, so that the new report does not
 /// destroy them.
@@ -65,7 +65,7 @@ fn copy(directory: &Path) -> std::io::Result<PathBuf> {
     let file = directory.join(REPORT_FILE);
     let content = operator_file::read_bytes(&file, GENERATED_BYTES_MAX)?;
     let report = parse_report(&String::from_utf8_lossy(&content)).unwrap_or_default();
-    // Releases before 0.3.0 recorded no date.
+    // A file that has no date, or cannot be parsed, is kept under its time of modification.
     let date = report["environment"]["date"].as_str();
     let began = date.and_then(|date| humantime::parse_rfc3339(date).ok());
     let began = began.map_or_else(|| file.metadata()?.modified(), Ok)?;
@@ -126,7 +126,7 @@ mod tests {
             fs::write(directory.join(name), text).unwrap();
             fs::File::options().write(true).open(directory.join(name)).unwrap()
         };
-        let old = include_str!("../../samples/report-0.2.0.json");
+        let old = include_str!("../../samples/report-1.json");
         write(REPORT_FILE, old).set_modified(SystemTime::UNIX_EPOCH).unwrap();
         let first = copy_to_history(directory).unwrap().unwrap();
         assert!(first.ends_with("history/1970-01-01T000000Z-region-loss"), "{first:?}");

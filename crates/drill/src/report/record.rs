@@ -21,7 +21,7 @@ const REASON_CHARACTERS_MAX: usize = 1000;
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 const STORE_BACKOFF: Duration = Duration::from_millis(500);
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
@@ -76,20 +76,13 @@ fn truncate_to_fit(mut run: Run) -> Run {
     run
 }
 
-/// Records a run through any node, with retries. Fails immediately if the cluster keeps no history.
+/// Records a run through any node, with retries.
 pub async fn store(cluster: &Cluster, run: &Run) -> anyhow::Result<()> {
     let nodes = AnyNode::of(cluster)?;
     let deadline = Instant::now() + STORE_TIMEOUT;
-    let query = calls::drill_lease();
     let call = calls::record_run(&truncate_to_fit(run.clone()));
     loop {
-        let sent = match nodes.send(&query).await {
-            Ok(Some(lease)) if lease.is_supported => nodes.send(&call).await.map(drop),
-            Ok(_) => anyhow::bail!(
-                "the run is not recorded, because the cluster keeps a history only from feature level 4"
-            ),
-            Err(error) => Err(error),
-        };
+        let sent = nodes.send(&call).await.map(drop);
         if sent.is_ok() || Instant::now() >= deadline {
             return sent.context("cannot record the run in the cluster");
         }

@@ -41,7 +41,7 @@ pub struct RestoreArgs {
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     pub warmup: Duration,
     /// Timeout for a restore or a backup.
-    #[arg(long, alias = "patience", default_value = "10m", value_parser = parse_duration)]
+    #[arg(long, default_value = "10m", value_parser = parse_duration)]
     pub recovery_timeout: Duration,
     /// Nodes of the playground's region.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=10))]

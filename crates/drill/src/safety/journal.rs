@@ -41,7 +41,7 @@ pub struct Changes {
     /// The regions that the faults of the present trial will hit.
     #[serde(default)]
     pub planned: BTreeSet<String>,
-    /// Absent if the cluster keeps no leases.
+    /// Absent if the drill has no lease, as on its own playground.
     pub lease: Option<LeaseTerms>,
     /// Increases with every change of the journal.
     #[serde(default)]
@@ -87,7 +87,7 @@ pub enum Undo {
     StopFault {
         nodes: Vec<u64>,
     },
-    /// Through `/admin/blackhole` or `/admin/fault`.
+    /// No drill writes this, but a stored journal can have it; see [`crate::legacy::stop_untimed_fault`].
     StopUntimedFault {
         fault: FaultKind,
         nodes: Vec<u64>,

@@ -37,7 +37,6 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for the cluster to undo a drill.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const UNSUPPORTED: &str = "a node of an earlier release has responded";
 
 #[derive(Debug)]
 pub struct Revoked;
@@ -193,7 +192,7 @@ impl Renewer {
         let request = self.request();
         let sent = Instant::now();
         let response = self.nodes.send(&calls::renew_lease(&request)).await;
-        let response = response.context("cannot renew the drill's lease")?.context(UNSUPPORTED)?;
+        let response = response.context("cannot renew the drill's lease")?;
         self.last_renewal.send_modify(|last_renewal| {
             last_renewal.is_revoked |= !response.is_granted;
             last_renewal.sent_at = last_renewal.sent_at.max(sent);
@@ -255,7 +254,7 @@ pub async fn end_faults(cluster: &Cluster, drill: &str) -> anyhow::Result<()> {
 
 /// The lease as the cluster has it now.
 pub async fn current(cluster: &Cluster) -> anyhow::Result<DrillLease> {
-    Ok(AnyNode::of(cluster)?.send(&calls::drill_lease()).await?.unwrap_or_default())
+    AnyNode::of(cluster)?.send(&calls::drill_lease()).await
 }
 
 pub async fn acquire(
@@ -270,13 +269,13 @@ pub async fn acquire(
         is_unattended,
         duration_ms: terms.duration_ms,
     };
-    AnyNode::of(cluster)?.send(&calls::acquire_lease(&request)).await?.context(UNSUPPORTED)
+    AnyNode::of(cluster)?.send(&calls::acquire_lease(&request)).await
 }
 
 /// The run of a drill, without its tables.
 pub async fn recorded_run(cluster: &Cluster, id: &str) -> anyhow::Result<Option<Run>> {
     let call = calls::runs(&RunsQuery { omit_tables: Some(true), ..RunsQuery::default() });
-    let listed = AnyNode::of(cluster)?.send(&call).await?.unwrap_or_default();
+    let listed = AnyNode::of(cluster)?.send(&call).await?;
     Ok(listed.runs.into_iter().find(|run| run.id == id))
 }
 

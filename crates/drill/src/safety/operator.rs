@@ -30,6 +30,7 @@ use crate::cli::args::AccessArgs;
 use crate::cluster::admin::{self, Admin};
 use crate::cluster::process::{self, Signal};
 use crate::faults::netns;
+use crate::legacy;
 use crate::workload::load::{eventually, retry};
 use crate::workload::table;
 
@@ -236,7 +237,8 @@ impl Operator {
             Undo::StopUntimedFault { fault, nodes } => {
                 let stop = async |node: &u64| {
                     let admin = Admin::of_node(&cluster, *node)?;
-                    retry(NODE_TIMEOUT, async || admin.stop_untimed_fault(&fault).await).await
+                    retry(NODE_TIMEOUT, async || legacy::stop_untimed_fault(&admin, &fault).await)
+                        .await
                 };
                 join_all(nodes.iter().map(stop))
                     .await

@@ -11,11 +11,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
-use meridian_admin::client::CallError;
 use meridian_admin::fault::Location;
 use meridian_admin::types::{RegionState, Verdict};
 use meridian_client::cluster_file::{Cluster, Node};
-use meridian_control::feature_level::FeatureLevel;
 
 use crate::cli::progress::Progress;
 use crate::cluster::admin::{self, Admin, StatusView};
@@ -30,13 +28,10 @@ const SLOW_NODE_TIMEOUT: Duration = Duration::from_secs(11 * 60);
 #[derive(Debug, Clone, Default)]
 pub struct Survey {
     pub cluster_id: Option<String>,
-    /// The lowest level that a node reports.
-    pub feature_level: FeatureLevel,
     /// In the order of the cluster file.
     pub nodes: Vec<Location>,
     pub epochs: BTreeMap<String, u64>,
-    /// The setting `allow_faults` of each node, which is `None` if its configuration does not state it. A node before
-    /// release 0.6.0 is listed only if it allows faults, because it does not distinguish the other two cases.
+    /// The setting `allow_faults` of each node, which is `None` if its configuration does not state it.
     pub allow_faults: BTreeMap<u64, Option<bool>>,
     /// The nodes whose pid in the cluster file is their own process, on this host.
     pub local: BTreeSet<u64>,
@@ -98,30 +93,19 @@ pub async fn await_no_slow_node(cluster: &Cluster, progress: &Progress) -> anyho
 async fn survey_once(cluster: &Cluster) -> anyhow::Result<Survey> {
     let mut survey = Survey::default();
     for (node, listed) in admin::fault_client(cluster)?.list().await {
-        match listed {
-            Ok(listed) => {
-                if let Some(active) = listed.faults.first().map(|active| &active.fault) {
-                    bail!(
-                        "node {node} has an active {} fault; `meridian admin fault stop` ends it",
-                        active.kind
-                    );
-                }
-                if listed.allow_faults || listed.is_allow_faults_set == Some(true) {
-                    survey.allow_faults.insert(node, Some(listed.allow_faults));
-                } else if listed.is_allow_faults_set == Some(false) {
-                    survey.allow_faults.insert(node, None);
-                }
-            }
-            // The node's release has no timed faults.
-            Err(CallError::Refused { status: 404, .. }) => {}
-            Err(error) => return Err(error).with_context(|| format!("node {node}")),
+        let listed = listed.with_context(|| format!("node {node}"))?;
+        if let Some(active) = listed.faults.first().map(|active| &active.fault) {
+            bail!(
+                "node {node} has an active {} fault; `meridian admin fault stop` ends it",
+                active.kind
+            );
         }
+        let is_stated = listed.allow_faults || listed.is_allow_faults_set;
+        survey.allow_faults.insert(node, is_stated.then_some(listed.allow_faults));
     }
     let statuses =
         try_join_all(cluster.nodes().map(|(region, node)| healthy_status(cluster, region, node)))
             .await?;
-    let lowest = statuses.iter().map(|status| status.feature_level).min().flatten();
-    survey.feature_level = lowest.map_or(FeatureLevel::BASELINE, FeatureLevel);
     for ((_, node), status) in cluster.nodes().zip(statuses) {
         let own = status.nodes.iter().find(|member| member.location.node == node.id);
         survey.nodes.push(

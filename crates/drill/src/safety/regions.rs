@@ -98,8 +98,7 @@ impl Operator {
         let change = match operation {
             Operation::Evacuate => RegionChange::Evacuate,
             Operation::Fail => RegionChange::Fail,
-            Operation::Failback if self.lease().is_some() => RegionChange::Failback,
-            Operation::Failback => RegionChange::UnfencedFailback,
+            Operation::Failback => RegionChange::Failback,
         };
         if operation == Operation::Evacuate {
             self.record_departure(name, Departure::Evacuation)?;

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - Every way in which a drill can end, except SIGKILL and a second interrupt, leads to [`undo`].
-//! - On a cluster that keeps leases, a drill changes nothing before it holds the lease, and ends when it loses it.
+//! - Except on its own playground, a drill changes nothing before it holds the lease, and ends when it loses it.
 //! - A dry run takes no lease, keeps its journal in memory, cleans up after no other drill, and records no run.
 //!
 //! Tested by `rehearsal.rs`, and with real signals by `tests/operations/drills/test_killed_drill.py`.
@@ -228,8 +228,8 @@ impl Session {
         Ok(Session { operator, survey, table: table.to_owned(), consent: Consent::Required })
     }
 
-    /// The region that serves the clients of the cluster file's router, or the first if an old router does not reveal
-    /// it. Only that region has each of their writes as soon as it is acknowledged.
+    /// The region that serves the clients of the cluster file's router. Only that region has each of their writes as
+    /// soon as it is acknowledged.
     pub async fn clients_region(&self) -> anyhow::Result<String> {
         let cluster = self.operator.access.cluster()?;
         let detected = Ingress::detect(&cluster, cluster.balancer()).await;
@@ -239,7 +239,7 @@ impl Session {
             self.survey.routed.clone()
         } else {
             let serving = ingress::await_serving_region(&cluster, &self.table).await;
-            serving.context("the drill changed nothing")?
+            Some(serving.context("the drill changed nothing")?)
         };
         let listed = cluster.regions.iter().find(|region| Some(&region.name) == serving.as_ref());
         let region = listed.or(cluster.regions.first()).context("the cluster has no region")?;
@@ -304,7 +304,7 @@ async fn new_operator(
     Ok(operator)
 }
 
-/// Takes the cluster's lease. An attended drill runs without a lease if the cluster does not support leases.
+/// Takes the cluster's lease.
 async fn acquire(
     operator: &Operator,
     options: SessionOptions<'_>,
@@ -321,14 +321,6 @@ async fn acquire(
     };
     let current = retry(HEALTH_TIMEOUT, async || lease::current(&cluster).await).await;
     let current = current.map_err(unhealthy)?;
-    if !current.is_supported {
-        anyhow::ensure!(
-            !schedule.unattended,
-            "--unattended needs feature level 4, because the cluster must be able to undo the drill: upgrade every \
-             node, then run `meridian admin upgrade finalize`"
-        );
-        return Ok(());
-    }
     if options.mode.dry_run {
         return match current.holder {
             None => Ok(()),

@@ -269,7 +269,7 @@ impl Expectations {
                 placement.write_region = route.write_region;
             }
         }
-        // Older nodes cannot predict, and the placement of each table then decides.
+        // Without a prediction, the placement of each table decides.
         match readiness::gather(cluster).await {
             Ok(readiness) => found.readiness = readiness,
             Err(error) => found.readiness_error = Some(format!("{error:#}")),

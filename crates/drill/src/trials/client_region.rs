@@ -135,10 +135,6 @@ fn serving_regions(
     let may_resend = context.args.consistency.limit().is_some();
     let served = records.iter().filter(|call| call.is_served() && period.contains(&call.ended));
     let served = served.filter(|call| !may_resend || call.write().is_none());
-    let region_of = |call: &Record| match call.region {
-        Some(index) => Some(cluster.regions[usize::from(index)].name.clone()),
-        // Routers of earlier releases name no region.
-        None => context.survey.routed.clone(),
-    };
-    Ok(served.filter_map(region_of).collect())
+    let name_of = |index: u8| cluster.regions[usize::from(index)].name.clone();
+    Ok(served.filter_map(|call| call.region).map(name_of).collect())
 }

@@ -19,7 +19,6 @@ use crate::workload::load::retry;
 use crate::workload::record::CallStatus;
 use crate::workload::table::client_of;
 use meridian_client::dynamo::CALL_TIMEOUT;
-use meridian_control::feature_level::Feature;
 
 /// Longest wait for the regions to agree on a counter.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,8 +35,6 @@ pub fn start(
         pool: ConnectionPool::new(rate, context.latency_limit),
         table: context.table.clone(),
         periods: timeline.periods.clone(),
-        has_transactions: !context.args.consistency.is_strong()
-            || context.survey.feature_level.allows(Feature::StrongTransactions),
     };
     Ok((rate > 0.0).then(|| CounterLoad::start(updater, rate)))
 }
@@ -93,8 +90,7 @@ pub fn judge(
     let departure =
         if context.scenario.routes_table() { "table move or evacuation" } else { "evacuation" };
     let advice = if is_return_safe {
-        "check that nodes and routers are of release 0.4.0 or later, and that `meridian admin upgrade finalize` has \
-         been run"
+        "check `meridian status` and the routers' logs for the time of the move"
     } else {
         "check that the load balancer's first backup is the target that `meridian evacuate --dry-run` names"
     };

@@ -113,8 +113,6 @@ pub struct Updater {
     pub pool: ConnectionPool,
     pub table: String,
     pub periods: Periods,
-    /// False for a strong table below feature level 5. An increment then replaces each transaction.
-    pub has_transactions: bool,
 }
 
 /// The last value that a response showed for each counter of the conditional writes.
@@ -188,14 +186,12 @@ impl Updater {
                 ended: now,
             };
             return match request {
-                Request::Transaction(slots) if self.has_transactions => slots.map(failed).to_vec(),
-                Request::Increment(slot)
-                | Request::CompareAndSet(slot)
-                | Request::Transaction([slot, _]) => vec![failed(slot)],
+                Request::Transaction(slots) => slots.map(failed).to_vec(),
+                Request::Increment(slot) | Request::CompareAndSet(slot) => vec![failed(slot)],
             };
         }
         match request {
-            Request::Transaction(slots) if self.has_transactions => {
+            Request::Transaction(slots) => {
                 let counters = slots.map(counter);
                 let items =
                     counters.map(|counter| json!({ "Update": counter.increment(&self.table) }));
@@ -203,7 +199,7 @@ impl Updater {
                 let outcome = self.client.call(Operation::TransactWriteItems, &body).await;
                 counters.map(|counter| self.update_from_outcome(counter, &outcome)).to_vec()
             }
-            Request::Increment(slot) | Request::Transaction([slot, _]) => {
+            Request::Increment(slot) => {
                 vec![self.update(counter(slot), None).await.0]
             }
             Request::CompareAndSet(slot) => {

@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - Every node is queried before any stores the bootstrap record. Once one has stored it, every
-//!   later attempt uses that record, and so keeps the cluster id, the voters and the feature level.
+//!   later attempt uses that record, and so keeps the cluster id and the voters, and never lowers the feature level.
 //! - The other nodes store it in the order of their ids, and an attempt stops at the first failure, so concurrent
 //!   attempts conflict before they have divided the nodes. The node that runs the command stores it last.
 //! - The record is sent only to the data directories for which it was created. An initial member that lost its
@@ -17,7 +17,6 @@ use crate::bootstrap::record::NodeInfo;
 use crate::discovery::seeds::Seeds;
 use crate::discovery::survey::Survey;
 use crate::nodes::membership::Membership;
-use crate::protocols::level_of_protocol;
 use futures_util::future::join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::Bootstrapped;
@@ -116,15 +115,24 @@ impl Membership {
             record::plan(nodes.clone(), rt::random(), self.node.options.clock.now_ms());
         bootstrap.directories.insert(self.node.id().0, self.guard.starts.directory());
         for (_, info) in survey.responders() {
-            bootstrap.feature_level = bootstrap.feature_level.min(level_of_protocol(info.protocol));
             bootstrap.directories.extend(info.directory.map(|directory| (info.node, directory)));
         }
         nodes.remove(&self.node.id().0);
+        let addresses = peer_addresses(&nodes);
+        let levels = addresses.iter().map(|to| record::supported_level(&self.node.peers, to));
+        for level in join_all(levels).await {
+            let level = level.map_err(AdminError::Unavailable)?;
+            bootstrap.feature_level = bootstrap.feature_level.min(level);
+        }
         Ok(Attempt { bootstrap, missing: nodes })
     }
 
     /// Plans the rest of an earlier attempt, for those of its nodes that are still `members`.
-    async fn resume(&self, bootstrap: Bootstrap, members: Members) -> Result<Attempt, AdminError> {
+    async fn resume(
+        &self,
+        mut bootstrap: Bootstrap,
+        mut members: Members,
+    ) -> Result<Attempt, AdminError> {
         let own = self.node.identity_file.cluster();
         if bootstrap.joined {
             return Err(already_bootstrapped_error(&bootstrap, &[]));
@@ -133,11 +141,9 @@ impl Membership {
             check_directory(&bootstrap, self.node.id().0, Some(self.guard.starts.directory()))
                 .map_err(AdminError::Refused)?;
         }
-        // Older versions report no members.
-        let mut others = if members.is_empty() { bootstrap.nodes.clone() } else { members };
-        others.retain(|id, _| *id != self.node.id().0 && bootstrap.nodes.contains_key(id));
+        members.retain(|id, _| *id != self.node.id().0 && bootstrap.nodes.contains_key(id));
         let caller = self.node.bootstrap_node();
-        let addresses = peer_addresses(&others);
+        let addresses = peer_addresses(&members);
         let hellos = addresses
             .iter()
             .map(|to| record::hello(&self.node.peers, to, self.node.id(), &caller, own));
@@ -145,7 +151,7 @@ impl Membership {
 
         let mut missing = BTreeMap::new();
         let mut problems = Vec::new();
-        for ((id, member), response) in others.into_iter().zip(responses) {
+        for ((id, member), response) in members.into_iter().zip(responses) {
             let response =
                 response.map_err(|reason| format!("node {id} does not respond: {reason}"));
             match response.and_then(|info| lacks_record(&bootstrap, id, &info)) {
@@ -164,6 +170,9 @@ impl Membership {
                 problems.join("; ")
             )));
         }
+        // An empty directory refuses a level that is no longer supported, which the cluster may have left since.
+        let level = self.node.control.global_state().feature_level();
+        bootstrap.feature_level = bootstrap.feature_level.max(level);
         Ok(Attempt { bootstrap, missing })
     }
 }

@@ -33,16 +33,12 @@ pub struct NodeInfo {
     pub founding: Option<Box<Bootstrap>>,
     /// The nodes without a cluster that have called it.
     pub callers: Members,
-    /// The members of its cluster; empty from older versions.
+    /// The members of its cluster.
     pub members: Members,
-    /// The id of its data directory; `None` from older versions.
+    /// The id of its data directory.
     pub directory: Option<u64>,
     /// The peer addresses of the nodes of its cluster whose addresses differ from the member list.
     pub moved: BTreeMap<u64, String>,
-    /// Whether its release supports rebuilt regions.
-    pub rebuilds: bool,
-    /// The version of the peer protocol that it speaks with this node.
-    pub protocol: u32,
     /// The tag of the process, if it has `auto_join` and no cluster.
     pub claimant: Option<u64>,
     /// A node that considers it a member of a cluster, although it has no cluster.
@@ -65,11 +61,7 @@ pub async fn hello(
 ) -> Result<NodeInfo, String> {
     let founder = founder.clone();
     let request = ControlRequest::Hello { node: node.0, founder, cluster };
-    let mut protocol = 0;
-    let message = |version: u32| {
-        protocol = version;
-        Bytes::from(encode(&request))
-    };
+    let message = Bytes::from(encode(&request));
     let response = peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;
     let response = response.map_err(|e| format!("{addr}: {e}"))?;
     match decode(&response) {
@@ -79,11 +71,11 @@ pub async fn hello(
             founding,
             callers,
             moved,
-            rebuilds,
             members,
             directory,
             claimant,
             expected_by,
+            ..
         }) => Ok(NodeInfo {
             node,
             founder,
@@ -92,12 +84,21 @@ pub async fn hello(
             members,
             directory,
             moved,
-            rebuilds,
-            protocol,
             claimant,
             expected_by,
         }),
         Ok(_) | Err(_) => Err(format!("{addr}: not a Meridian node")),
+    }
+}
+
+/// The highest feature level that the node at `addr` supports.
+pub async fn supported_level(peers: &Peers, addr: &str) -> Result<FeatureLevel, String> {
+    let message = Bytes::from(encode(&ControlRequest::Version));
+    let response = peers.call_addr(addr, Kind::Control, message, CALL_TIMEOUT).await;
+    let response = response.map_err(|e| format!("{addr}: {e}"))?;
+    match decode(&response) {
+        Ok(ControlResponse::Version(version)) => Ok(version.feature_level_max),
+        Ok(_) | Err(_) => Err(format!("{addr}: an unexpected response")),
     }
 }
 

@@ -15,7 +15,7 @@ use meridian_replica::control::control_machine::{ControlMachine, delete_state};
 use meridian_replica::identity::GlobalGroup;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
-use meridian_transport::{CallError, GLOBAL_GROUP_REPLACED, Kind};
+use meridian_transport::{CallError, Kind};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +72,6 @@ impl ControlGroups {
         let machine = rt::blocking(move || ControlMachine::begin(id, engine, state, shown)).await;
         let machine = machine.map_err(|error| error.to_string())?;
         self.node.identity_file.enter_global_group(next).map_err(|error| error.to_string())?;
-        self.follow_global_group();
         if let Some(previous) = self.node.hosting.take_global() {
             previous.shutdown().await;
         }
@@ -90,14 +89,6 @@ impl ControlGroups {
         !own.is_founded_by(self.node.id())
             && self.node.control.global_state().is_predecessor()
             && own.replaced().any(|before| next.replaces(before))
-    }
-
-    /// Once the global group has been replaced, refuses peers whose release knows only the first
-    /// global group.
-    pub(crate) fn follow_global_group(&self) {
-        if !self.node.identity_file.global_group().is_first() {
-            self.node.peers.identity().require_protocol(GLOBAL_GROUP_REPLACED);
-        }
     }
 
     /// Deletes this node's state and log of the global groups that were replaced.
@@ -205,7 +196,7 @@ impl ControlGroups {
         GlobalGroupReport { group, revision: state.revision(), works, regions }
     }
 
-    /// Asks a node about its global group. A node of release 0.1.0 refuses the request.
+    /// Asks a node about its global group.
     pub(crate) async fn ask_global_group(
         &self,
         node: NodeId,

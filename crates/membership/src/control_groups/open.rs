@@ -4,6 +4,7 @@
 
 use crate::discovery::addresses;
 use crate::discovery::members;
+use crate::legacy;
 use crate::protocols::refuse_older_peers;
 use meridian_base::{GroupId, LogIndex, NodeId, boxed};
 use meridian_control::global::GlobalState;
@@ -121,6 +122,7 @@ impl ControlGroups {
     /// Stores the bootstrap record of a cluster, and opens the control groups.
     #[boxed]
     pub async fn store_bootstrap_and_open(&self, bootstrap: &Bootstrap) -> Result<(), String> {
+        legacy::check_bootstrap(&self.node.identity_file, bootstrap)?;
         self.node.identity_file.store_bootstrap(bootstrap).map_err(|error| error.to_string())?;
         self.open_control_groups().await.map_err(|e| e.to_string())
     }
@@ -129,7 +131,6 @@ impl ControlGroups {
     pub(crate) fn adopt_cluster(&self) -> Option<Bootstrap> {
         let bootstrap = self.node.identity_file.bootstrap_record()?;
         self.node.peers.identity().set_cluster(ClusterId(bootstrap.cluster));
-        self.follow_global_group();
         refuse_older_peers(self.node.peers.identity(), &self.node.identity_file);
         addresses::follow_member_list(&self.node);
         Some(bootstrap)

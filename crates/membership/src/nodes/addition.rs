@@ -9,14 +9,14 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::NodeAdded;
 use meridian_base::NodeId;
 use meridian_control::NodeState;
-use meridian_control::feature_level::Feature;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::operations::Founder;
-use meridian_control::global::{Claim, Refusal, RegionRecord};
+use meridian_control::global::{Claim, Refusal};
 use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replica::identity::{Bootstrap, BootstrapNode};
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
-use meridian_transport::{IDENTITIES, Kind};
+use meridian_transport::Kind;
 use std::time::Duration;
 
 /// How long a new node may take to respond.
@@ -77,9 +77,10 @@ impl Membership {
         bootstrap: &Bootstrap,
         founds_region: bool,
     ) -> Result<(), AdminError> {
-        // Until a new cluster has reached its initial level, the node's claim would not be recorded.
+        // The invitation carries the level of the global state, which begins below the cluster's level.
+        let level = bootstrap.feature_level.max(FeatureLevel::FLOOR);
         let deadline = rt::now() + CALL_TIMEOUT;
-        while self.node.feature_level() < bootstrap.feature_level {
+        while self.node.control.global_state().feature_level() < level {
             if rt::now() >= deadline {
                 return Err(unavailable_error("the cluster is still starting: repeat the command"));
             }
@@ -94,8 +95,7 @@ impl Membership {
             )))
         };
         // The first node of a region has no peer through which it could rejoin if it restarted before its invitation.
-        let claims = !founds_region && self.node.feature_level().allows(Feature::AutoJoin);
-        let command = match info.claimant.filter(|_| claims) {
+        let command = match info.claimant.filter(|_| !founds_region) {
             Some(process) => record::claim_command(node, caller, Claim { process, incarnation: 0 }),
             None if info.founding.is_none() && self.needs_its_data(node) => {
                 return id_in_use(format!(
@@ -133,21 +133,6 @@ impl Membership {
             return Err(unavailable_error(format!(
                 "node {} responds at {addr}, not node {node}",
                 info.node
-            )));
-        }
-        let global = self.node.control.global_state();
-        let is_rebuilt = |region: &RegionRecord| region.id.incarnation > 0;
-        if global.regions().get(&caller.region).is_some_and(is_rebuilt) && !info.rebuilds {
-            return Err(AdminError::Refused(format!(
-                "{} was rebuilt, and the node at {addr} runs a release that does not support \
-                 rebuilt regions: upgrade it first",
-                caller.region
-            )));
-        }
-        if !global.identities().is_unused() && info.protocol < IDENTITIES {
-            return Err(AdminError::Refused(format!(
-                "the cluster stores identities, and the node at {addr} runs a release that does \
-                 not support them: upgrade it first"
             )));
         }
         Ok(info)

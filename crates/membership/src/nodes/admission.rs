@@ -14,7 +14,6 @@ use crate::control_groups::global_group::RECOVER;
 use crate::nodes::membership::Membership;
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Claim, GlobalState};
 use meridian_control::region::PartitionRecord;
 use meridian_placement::planner::confirm::confirms_voters;
@@ -41,7 +40,6 @@ impl Membership {
         let bootstrap =
             bootstrap.ok_or_else(|| format!("node {} is not in service", self.node.id()))?;
         let global = self.groups.confirmed_global().await?;
-        global.feature_level().require(Feature::AutoJoin).map_err(|error| error.to_string())?;
         self.check_region(&global, node, &caller.region)?;
         let Some(record) = global.nodes().get(&node) else {
             if self.node.identity_file.members().contains_key(&node.0) {

@@ -12,11 +12,11 @@
 use crate::bootstrap::record::NodeInfo;
 use crate::discovery::seeds::Seeds;
 use crate::discovery::survey::Survey;
+use crate::legacy;
 use crate::nodes::join_obstacle::JoinObstacle;
 use crate::nodes::membership::Membership;
 use crate::recovery::lost_log;
 use bytes::Bytes;
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::Claim;
 use meridian_replica::context::NodeContext;
 use meridian_replica::identity::Bootstrap;
@@ -26,7 +26,7 @@ use meridian_replica::messages::control::{
 };
 use meridian_replica::tasks::backoff::Backoff;
 use meridian_runtime as rt;
-use meridian_transport::{CallError, FEATURE_LEVELS, Kind};
+use meridian_transport::{CallError, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -136,9 +136,6 @@ async fn find_members(membership: &Membership) -> Result<Vec<String>, JoinObstac
     if directories.any(|directory| *directory == membership.guard.starts.directory()) {
         return Err(JoinObstacle::BootstrapIncomplete);
     }
-    if members.values().any(|(_, info)| info.protocol < FEATURE_LEVELS) {
-        FeatureLevel::BASELINE.require(Feature::AutoJoin)?;
-    }
     let (same_region, other_regions): (Vec<_>, Vec<_>) =
         members.into_values().partition(|(_, info)| info.founder.region == options.region);
     let chosen = if same_region.is_empty() { other_regions } else { same_region };
@@ -173,6 +170,8 @@ async fn rejoin(
     invitation: &Bootstrap,
     claim: Claim,
 ) -> Result<(), JoinObstacle> {
+    legacy::check_bootstrap(&membership.node.identity_file, invitation)
+        .map_err(JoinObstacle::StoreIdentity)?;
     let node = &membership.node;
     // No bootstrap record may be adopted between the next two steps: peers would be told the first incarnation.
     let _idle = membership.is_init_unfinished.lock().await;

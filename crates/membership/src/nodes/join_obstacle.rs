@@ -1,7 +1,6 @@
 //! The reasons why a process with `auto_join` has not joined its cluster yet.
 
 use meridian_base::NodeId;
-use meridian_control::feature_level::NotFinalized;
 use meridian_replica::messages::control::ExpectingMember;
 use meridian_transport::CallError;
 
@@ -26,8 +25,6 @@ pub enum JoinObstacle {
     BootstrapIncomplete,
     #[error("{}", describe_no_member(*expected_by, failures))]
     NoMember { expected_by: Option<ExpectingMember>, failures: Vec<String> },
-    #[error(transparent)]
-    FeatureLevel(#[from] NotFinalized),
     /// A member's reason for its refusal.
     #[error("{0}")]
     Refused(String),

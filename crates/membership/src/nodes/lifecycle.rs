@@ -1,5 +1,5 @@
 //! Completes, on the leader of the region group, the additions and removals of nodes, and copies their lifecycles to
-//! the global group. Requires `Feature::Fencing`.
+//! the global group.
 //!
 //! # Invariants
 //!
@@ -40,7 +40,7 @@ impl Lifecycles {
 impl RegionTask for Lifecycles {
     async fn tick(&mut self, _: u64) -> Result<NextTick, String> {
         let membership = &self.membership;
-        if !membership.node.control.global_state().has_conditional_commands() {
+        if !membership.node.control.global_state().is_supported() {
             return Ok(Some(INTERVAL));
         }
         for (id, known) in membership.node.control.region_state().nodes() {
@@ -77,7 +77,7 @@ impl Membership {
         let is_initial = bootstrap.is_some_and(|it| !it.joined && it.nodes.contains_key(&node.0))
             || is_added && is_invited
             || self.node.control_group_with_voter(node) == Some(GroupId::Region);
-        if is_initial || !global.has_conditional_commands() {
+        if is_initial {
             return Command::JoinNode { node, zone, addresses };
         }
         Command::AddNode { node, zone, addresses, at_ms: self.node.options.clock.now_ms() }

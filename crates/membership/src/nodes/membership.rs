@@ -2,6 +2,7 @@
 
 use crate::control_groups::open::ControlGroups;
 use crate::discovery::addresses::AddressBook;
+use crate::legacy::Gate;
 use crate::nodes::join_obstacle::JoinObstacle;
 use crate::recovery::duplicate::ProcessGuard;
 use crate::recovery::lost_log::Rejoin;
@@ -17,6 +18,7 @@ const REMOVED: &str = "this node was removed from its cluster; stop it";
 pub struct Membership {
     pub node: Arc<NodeContext>,
     pub groups: Arc<ControlGroups>,
+    pub gate: Gate,
     pub guard: Arc<ProcessGuard>,
     pub addresses: Arc<AddressBook>,
     pub rejoin: Arc<Rejoin>,
@@ -34,6 +36,7 @@ impl Membership {
         let guard = Arc::new(ProcessGuard::new(Arc::clone(node), starts));
         Membership {
             node: Arc::clone(node),
+            gate: Gate::new(Arc::clone(node)),
             addresses: Arc::new(AddressBook::new(Arc::clone(node))),
             rejoin: Arc::new(Rejoin::new(Arc::clone(&groups), Arc::clone(&guard))),
             groups,
@@ -46,7 +49,9 @@ impl Membership {
 
     /// The reason why the node serves no requests, if there is one.
     pub fn out_of_service_reason(&self) -> Option<String> {
-        self.exclusion_reason().or_else(|| self.not_joined_reason())
+        self.exclusion_reason()
+            .or_else(|| self.gate.waiting_reason())
+            .or_else(|| self.not_joined_reason())
     }
 
     /// The reason why this process is no longer part of its cluster, if there is one.

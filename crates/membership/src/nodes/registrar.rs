@@ -50,7 +50,7 @@ async fn reconcile(membership: &Membership, report: &TaskReporter) -> bool {
     members::follow(node);
     addresses::follow(&membership.addresses);
     // A node that was invited while the level was being raised has not stored it.
-    let stored = store_feature_level(node, node.feature_level());
+    let stored = store_feature_level(node, node.control.global_state().feature_level());
     if let Err(error) = &stored {
         tracing::warn!(why = error, "cannot store the cluster's feature level");
     }
@@ -169,7 +169,7 @@ async fn register_in_region(membership: &Membership) -> bool {
     let node = &membership.node;
     let global = node.control.global_state();
     let Some(region) = global.regions().get(&node.options.region) else { return false };
-    if !global.nodes().contains_key(&node.id()) {
+    if !global.is_supported() || !global.nodes().contains_key(&node.id()) {
         return false;
     }
     let state = node.control.region_state();

@@ -1,5 +1,4 @@
-//! Drains and removes nodes. With `Feature::Fencing`, a command records the intent and waits, while `nodes::lifecycle`
-//! completes it. Below that level, the command itself proposes each step to both control groups.
+//! Drains and removes nodes. A command records the intent and waits, while `nodes::lifecycle` completes it.
 //!
 //! Tested by `cluster_tests/membership/lifecycle.rs` of `meridian-node`.
 
@@ -8,10 +7,9 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{self, NodeChanged};
 use meridian_base::NodeId;
 use meridian_control::NodeState;
-use meridian_control::global::Command as GlobalCommand;
 use meridian_control::node::Intent;
-use meridian_control::region::{Command as RegionCommand, Refusal, RegionNode};
-use meridian_replica::errors::{admin_result, unavailable_error};
+use meridian_control::region::{Refusal, RegionNode};
+use meridian_replica::errors::unavailable_error;
 use meridian_replica::health::observe::planner_limits;
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -33,27 +31,23 @@ impl Membership {
     pub async fn node_drain(&self, id: u64) -> Result<NodeChanged, AdminError> {
         let node = NodeId(id);
         let known = self.confirmed_node(node).await?;
-        if self.node.has_conditional_commands() {
-            match known.state {
-                _ if known.lifecycle().intent == Intent::Removing => {
-                    return Err(AdminError::Refused(format!(
-                        "node {id} is being removed: see `meridian admin operations`"
-                    )));
-                }
-                NodeState::LostLog { .. } => {
-                    return Err(AdminError::Refused(Refusal::NodeLostLog.to_string()));
-                }
-                NodeState::Joining => {
-                    return Err(AdminError::Refused(format!(
-                        "node {id} has not joined yet: it can only be removed"
-                    )));
-                }
-                NodeState::Active | NodeState::Draining | NodeState::Removed { .. } => {
-                    self.change_intent(node, &known, Intent::Draining).await?
-                }
+        match known.state {
+            _ if known.lifecycle().intent == Intent::Removing => {
+                return Err(AdminError::Refused(format!(
+                    "node {id} is being removed: see `meridian admin operations`"
+                )));
             }
-        } else {
-            self.drain_stepwise(node).await?;
+            NodeState::LostLog { .. } => {
+                return Err(AdminError::Refused(Refusal::NodeLostLog.to_string()));
+            }
+            NodeState::Joining => {
+                return Err(AdminError::Refused(format!(
+                    "node {id} has not joined yet: it can only be removed"
+                )));
+            }
+            NodeState::Active | NodeState::Draining | NodeState::Removed { .. } => {
+                self.change_intent(node, &known, Intent::Draining).await?
+            }
         }
         Ok(NodeChanged {
             node: id,
@@ -70,25 +64,17 @@ impl Membership {
             .iter()
             .filter(|(id, it)| **id != node && it.state.takes_replicas())
             .count();
-        let effect = match self.node.has_conditional_commands() {
-            true => format!("it keeps them until a node is added, or until `node remove {node}`"),
-            false => format!(
-                "each partition is left with {others}, because the upgrade is not finalized"
-            ),
-        };
         (others < planner_limits(&self.node).replicas).then(|| {
-            format!("no other node can take the replicas of node {node}: {effect}. `node drain {node} --cancel` ends the drain")
+            format!(
+                "no other node can take the replicas of node {node}: it keeps them until a node is added, or until \
+                 `node remove {node}`. `node drain {node} --cancel` ends the drain"
+            )
         })
     }
 
     /// Cancels the drain or the removal of a node, so that it accepts replicas again.
     pub async fn cancel_drain(&self, node: NodeId) -> Result<(), AdminError> {
-        if self.node.has_conditional_commands() {
-            return self
-                .change_intent(node, &self.confirmed_node(node).await?, Intent::Active)
-                .await;
-        }
-        self.cancel_drain_stepwise(node).await
+        self.change_intent(node, &self.confirmed_node(node).await?, Intent::Active).await
     }
 
     async fn change_intent(
@@ -112,19 +98,8 @@ impl Membership {
         if is_graceful && !drains {
             self.check_majorities_without(node)?;
         }
-        if self.node.has_conditional_commands() {
-            self.await_removal(
-                node,
-                &known,
-                if drains { Intent::Removing } else { Intent::Removed },
-            )
-            .await?;
-        } else {
-            if drains {
-                self.drain_and_wait(node, known.state).await?;
-            }
-            self.remove_stepwise(node).await?;
-        }
+        let intent = if drains { Intent::Removing } else { Intent::Removed };
+        self.await_removal(node, &known, intent).await?;
         let deadline = rt::now() + VOTE_TIMEOUT;
         while let Some(group) = self.node.group_where_removed_node_may_vote(node).await {
             if rt::now() >= deadline {
@@ -205,72 +180,6 @@ impl Membership {
             let current = state.nodes().get(&node).map(RegionNode::lifecycle);
             lifecycle = current.filter(|it| it.version > lifecycle.version).unwrap_or(lifecycle);
         }
-    }
-
-    /// Starts a drain below `Feature::Fencing`.
-    async fn drain_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
-        admin_result(self.node.control.region(&RegionCommand::DrainNode { node }).await)?;
-        admin_result(
-            self.node.control.global(&GlobalCommand::DrainNode { node, drain: true }).await,
-        )
-        .map(drop)
-    }
-
-    /// Cancels a drain below `Feature::Fencing`.
-    async fn cancel_drain_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
-        admin_result(self.node.control.region(&RegionCommand::ActivateNode { node }).await)?;
-        admin_result(
-            self.node.control.global(&GlobalCommand::DrainNode { node, drain: false }).await,
-        )
-        .map(drop)
-    }
-
-    /// Removes a node below `Feature::Fencing`.
-    async fn remove_stepwise(&self, node: NodeId) -> Result<(), AdminError> {
-        admin_result(
-            self.node.control.region(&RegionCommand::RemoveNode { node, replaced_by: None }).await,
-        )?;
-        admin_result(
-            self.node.control.global(&GlobalCommand::RemoveNode { node, replaced_by: None }).await,
-        )
-        .map(drop)
-    }
-
-    /// Drains a node below `Feature::Fencing`, and waits until it holds nothing. A timeout cancels the drain.
-    async fn drain_and_wait(&self, node: NodeId, known: NodeState) -> Result<(), AdminError> {
-        // This also completes a drain that has not reached the global group.
-        if let Err(error) = self.node_drain(node.0).await {
-            if known == NodeState::Active {
-                let _ = self.cancel_drain(node).await;
-            }
-            return Err(error);
-        }
-        let deadline = rt::now() + DRAIN_TIMEOUT;
-        loop {
-            if self.is_drain_cancelled(node).await? {
-                return Err(cancelled_error(node));
-            }
-            let Some(holds) = self.remaining_replicas_or_vote(node) else { return Ok(()) };
-            if rt::now() < deadline {
-                rt::sleep(POLL_INTERVAL).await;
-                continue;
-            }
-            let mut text = format!("node {node} still holds {holds}");
-            if known == NodeState::Active {
-                self.cancel_drain(node).await?;
-                text.push_str(", and remains in service");
-            }
-            text.push_str(": drain it and wait, or remove it at once with --force");
-            return Err(AdminError::Unavailable(text));
-        }
-    }
-
-    /// Whether the drain was cancelled. A replica that has not applied the drain yet also shows the node as Active, so
-    /// that status is confirmed with the leader.
-    async fn is_drain_cancelled(&self, node: NodeId) -> Result<bool, AdminError> {
-        let state = self.node.control.region_state().nodes().get(&node).map(|known| known.state);
-        Ok(state == Some(NodeState::Active)
-            && self.confirmed_node(node).await?.state == NodeState::Active)
     }
 
     /// The current record of a node of this region.

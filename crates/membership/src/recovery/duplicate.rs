@@ -25,7 +25,7 @@ use meridian_replica::messages::control::{
 };
 use meridian_replica::options::Options;
 use meridian_runtime as rt;
-use meridian_transport::{CallError, FEATURE_LEVELS, Kind, Peers};
+use meridian_transport::{CallError, Kind, Peers};
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -93,7 +93,6 @@ fn check_process_response(
             Err(Duplicate { node, address: process.address })
         }
         Ok(Ok(ControlResponse::Process(Some(_)))) => Ok(true),
-        // Older versions refuse the request.
         _ => Ok(false),
     }
 }
@@ -145,7 +144,7 @@ impl ProcessGuard {
                 Ok(ControlResponse::Process(process)) => process,
                 Ok(_) | Err(_) => None,
             },
-            // The process runs an older version, or is converting its data.
+            // The process is converting its data.
             Err(CallError::Refused(_)) => Some(Process { tag: None, address }),
             Err(CallError::NotSent | CallError::Unknown) => None,
         }
@@ -162,10 +161,10 @@ impl ProcessGuard {
         own.or_else(|| others.next().map(|duplicate| duplicate.address))
     }
 
-    /// The connected peers that support `FindProcess`.
+    /// The peers with which this node has completed a handshake.
     fn responders(&self) -> Vec<NodeId> {
-        let knows = |peer: &NodeId| self.node.peers.protocol(*peer) >= Some(FEATURE_LEVELS);
-        self.node.peers.links().into_keys().filter(knows).collect()
+        let is_known = |peer: &NodeId| self.node.peers.protocol(*peer).is_some();
+        self.node.peers.links().into_keys().filter(is_known).collect()
     }
 
     async fn check_with(&self, peer: NodeId) -> Result<bool, Duplicate> {
@@ -180,13 +179,9 @@ impl ProcessGuard {
         passed.ok().filter(|_| self.duplicate.get().is_none())
     }
 
-    /// Whether `peer` confirms that this process is the one to which it is connected. A peer of an older version cannot
-    /// tell, and counts as confirming.
+    /// Whether `peer` confirms that this process is the one to which it is connected.
     pub(crate) async fn is_known_to(&self, peer: NodeId) -> bool {
-        let is_older =
-            self.node.peers.protocol(peer).is_some_and(|protocol| protocol < FEATURE_LEVELS);
-        self.stop_if_duplicate(self.check_with(peer).await)
-            .is_some_and(|confirmed| confirmed || is_older)
+        self.stop_if_duplicate(self.check_with(peer).await) == Some(true)
     }
 
     /// Whether this process may change its node's record in a control group. While it reaches no voter, it cannot

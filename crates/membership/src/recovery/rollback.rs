@@ -25,7 +25,6 @@ use crate::recovery::start_counter::StartCounter;
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::Feature;
 use meridian_replica::identity::IdentityFile;
 use meridian_replica::messages::control::{
     ControlRequest, ControlResponse, PeerRecord, decode, encode,
@@ -122,7 +121,7 @@ pub async fn check(
     let ask = |addresses| report_at(options, peers, addresses, QUERY);
     let (mut near, mut far) = tokio::join!(biased; ask(&region_peers), ask(&far_peers));
     far.retain(|(_, one)| one.is_strong_voter);
-    // The handshakes have compared the marks, except with peers of older releases.
+    // The handshakes have compared only the marks. The peers' records are also compared with the log.
     let forgotten =
         near.iter().chain(&far).find_map(|(_, one)| describe_loss(one, own.counter, log));
     if let Some(reason) = forgotten {
@@ -208,7 +207,6 @@ fn started_request(node: NodeId, own: StartMark) -> Bytes {
 fn decode_peer_record(response: Result<Bytes, CallError>) -> Option<PeerRecord> {
     match decode(&response.ok()?) {
         Ok(ControlResponse::Started(remembered)) => Some(remembered),
-        // A node of release 0.1.0 records nothing.
         Ok(_) | Err(_) => None,
     }
 }
@@ -260,8 +258,7 @@ fn recipients(guard: &ProcessGuard) -> BTreeSet<NodeId> {
         guard.strong_voters().into_iter().filter(|it| *it != node.id() && node.is_alive(*it));
     let (near, mut far) = members::other_members(node);
     // The counter of an empty directory must exceed the mark that any of these nodes has stored.
-    let has_lost_log = node.identity_file.log_loss_id().is_some()
-        && node.identity_file.feature_level().allows(Feature::StrongTables);
+    let has_lost_log = node.identity_file.log_loss_id().is_some();
     far.retain(|it| has_lost_log && node.is_alive(*it));
     near.into_iter().chain(far).chain(strong).collect()
 }
@@ -282,7 +279,7 @@ pub async fn report(guard: &Arc<ProcessGuard>, confirmed: &mut BTreeSet<NodeId>)
                 node.peers.call(peer, Kind::Control, started_request(node.id(), own), timeout);
             let remembered = decode_peer_record(response.await)?;
             rt::planted!(StrongRegionalRollbackCheck, return Some(peer));
-            // A peer of an older release sends no mark in the handshake.
+            // The handshake compared the marks only when the connection was opened.
             let mark = StartMark { counter: remembered.start, start: None };
             evidence::compare(&node.identity_file, &guard.starts, peer, mark).ok()?;
             Some(peer)

@@ -34,8 +34,7 @@ struct Stored {
     /// The reason why this directory is known to have been rolled back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     evidence: Option<String>,
-    /// Distinguishes this data directory from one that replaced it. Older versions drop the field, and it is then
-    /// chosen again.
+    /// Distinguishes this data directory from one that replaced it. It is chosen again if the file lacks it.
     #[serde(default = "rt::random")]
     directory: u64,
     /// The latest report of each region peer.
@@ -51,7 +50,7 @@ struct PeerReport {
     /// The id of the start that produced that counter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<u64>,
-    /// Identifies the report, because a peer of release 0.2.0 may repeat it.
+    /// Identifies the report, so that a repeated one gets the same response.
     tag: u64,
     /// The highest counter before this report.
     before: u64,

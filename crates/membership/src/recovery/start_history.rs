@@ -18,7 +18,7 @@ const SKIPPED_VALUES: u64 = 1 << 20;
 pub struct StartHistory {
     #[serde(rename = "own")]
     counter: u64,
-    /// The id of each start and the first value that it produced, oldest first. Older versions drop it.
+    /// The id of each start and the first value that it produced, oldest first.
     #[serde(default)]
     starts: Vec<(u64, u64)>,
 }

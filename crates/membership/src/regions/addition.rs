@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - With `Feature::Fencing`, one log entry removes the old region, starts the new incarnation and names its founder.
+//! - One log entry removes the old region, starts the new incarnation and names its founder.
 //!   Only that founder's data directory can bootstrap the region group.
 //! - An interrupted command resumes where it stopped when it is run again.
 //! - A rebuild reuses no node id of a Lost region.
@@ -157,14 +157,12 @@ impl RegionOperations {
             strong_tables: strong_tables_of(&after, region),
             warnings,
             used_node_ids,
-            operation: (fills && global.has_conditional_commands())
-                .then(|| operation_id(region, &Work::Add(work))),
+            operation: fills.then(|| operation_id(region, &Work::Add(work))),
         })
     }
 
     /// A rebuild of a region that is not Lost adds the callers to the existing region group. If that group has no
-    /// majority, they would use up their ids and never become ready. Below `Feature::Fencing`, an interrupted rebuild has no
-    /// record, and cannot be told from this case.
+    /// majority, they would use up their ids and never become ready.
     fn check_rebuild_can_continue(
         &self,
         global: &GlobalState,
@@ -173,10 +171,7 @@ impl RegionOperations {
     ) -> Result<(), AdminError> {
         let nodes = Vec::from_iter(global.nodes_of(region).map(|(id, _)| id));
         let has_new_nodes = callers.keys().any(|id| !global.nodes().contains_key(&NodeId(*id)));
-        if !has_new_nodes
-            || !global.has_conditional_commands()
-            || self.node.is_majority_alive(&nodes)
-        {
+        if !has_new_nodes || self.node.is_majority_alive(&nodes) {
             return Ok(());
         }
         Err(AdminError::Refused(format!(
@@ -240,38 +235,23 @@ impl RegionOperations {
                 known.epoch = self.check_removal(global, region, force).await?;
                 known.status = RegionStatus::Lost;
                 epoch = Some(known.epoch);
-                if global.has_conditional_commands() {
-                    commands.push(self.retirement_command(global, region, known.epoch));
-                    known.epoch += 1;
-                } else {
-                    self.retire(global, region, known.epoch).await?;
-                }
+                commands.push(self.retirement_command(global, region, known.epoch));
+                known.epoch += 1;
             }
             commands.extend(self.creation_commands(global, region, known.as_ref()));
-            if global.has_conditional_commands() {
-                commands.push(record::upsert_command(NodeId(*node), founder));
-            }
+            commands.push(record::upsert_command(NodeId(*node), founder));
         }
-        if global.has_conditional_commands() {
-            let work = Work::Add(work.clone());
-            commands.push(
-                match global.running_operation(region, Kind::Add).filter(|_| founder.is_none()) {
-                    Some(running) => take_over(running, execution, Some(work)),
-                    None => self.replication.begin_command(execution, region, work),
-                },
-            );
-            let expected = Vec::from_iter(
-                epoch.map(|epoch| Expected::Region { name: region.to_owned(), epoch }),
-            );
-            commands = vec![Command::If { expected, commands }];
+        let work = Work::Add(work.clone());
+        commands.push(match global.running_operation(region, Kind::Add) {
+            Some(running) if founder.is_none() => take_over(running, execution, Some(work)),
+            _ => self.replication.begin_command(execution, region, work),
+        });
+        let expected =
+            Vec::from_iter(epoch.map(|epoch| Expected::Region { name: region.to_owned(), epoch }));
+        match self.node.control.global(&Command::If { expected, commands }).await {
+            Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed_error(region)),
+            done => admin_result(done).map(drop),
         }
-        for command in commands {
-            match self.node.control.global(&command).await {
-                Ok(Err(Refusal::StaleVersion { .. })) => return Err(tables_changed_error(region)),
-                done => admin_result(done)?,
-            };
-        }
-        Ok(())
     }
 
     /// The commands that create a region, or start a new incarnation of one whose nodes have all been removed.
@@ -320,7 +300,7 @@ impl RegionOperations {
         callers.sort_by_key(|it| !global.nodes().contains_key(&NodeId(it.node)));
         for info in &callers {
             let own = Founder { node: info.node, directory: info.directory };
-            let founder = match work.founder.filter(|_| global.has_conditional_commands()) {
+            let founder = match work.founder {
                 Some(founder) => (founder.node == own.node && !work.has_joined).then_some(founder),
                 None => self
                     .node
@@ -359,23 +339,21 @@ impl RegionOperations {
         }
         execution.report("waiting for the region group");
         self.await_region(region).await?;
-        if global.has_conditional_commands() {
-            let executor = execution.executor;
-            let joined = Work::Add(Add { has_joined: true, ..work.clone() });
-            let update = Command::Operation(OperationCommand::Update {
-                from: executor,
-                to: executor,
-                work: Some(joined),
-            });
-            let end = (work.tables == Selection::None)
-                .then(|| self.replication.end_command(executor, Outcome::Completed));
-            let command = Command::If {
-                expected: Vec::new(),
-                commands: [update].into_iter().chain(end).collect(),
-            };
-            // The command is refused if another command has taken the operation over.
-            let _ = self.node.control.global(&command).await.map_err(unavailable_error)?;
-        }
+        let executor = execution.executor;
+        let joined = Work::Add(Add { has_joined: true, ..work.clone() });
+        let update = Command::Operation(OperationCommand::Update {
+            from: executor,
+            to: executor,
+            work: Some(joined),
+        });
+        let end = (work.tables == Selection::None)
+            .then(|| self.replication.end_command(executor, Outcome::Completed));
+        let command = Command::If {
+            expected: Vec::new(),
+            commands: [update].into_iter().chain(end).collect(),
+        };
+        // The command is refused if another command has taken the operation over.
+        let _ = self.node.control.global(&command).await.map_err(unavailable_error)?;
         Ok(())
     }
 

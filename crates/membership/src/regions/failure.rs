@@ -29,6 +29,7 @@ impl RegionOperations {
         override_epoch: Option<u64>,
         force: bool,
     ) -> Result<RegionFailed, AdminError> {
+        self.membership.gate.await_raise().await?;
         let deadline = rt::now() + QUORUM_TIMEOUT;
         let known = loop {
             let is_confirmed = self.replication.confirm_global().await;
@@ -147,19 +148,15 @@ impl RegionOperations {
         expected_epoch: u64,
     ) -> Result<u64, AdminError> {
         let loss = self.replication.move_command(failed, RegionStatus::Lost, expected_epoch);
-        let commands =
-            global.reactivation_commands(&standby.name, loss, self.node.options.clock.now_ms());
-        // Below feature level 3 they are separate entries, and a refusal of the last would leave the others in effect.
-        global.dry_run(&commands).map_err(|refusal| AdminError::Refused(refusal.to_string()))?;
+        let command =
+            global.reactivation_command(&standby.name, loss, self.node.options.clock.now_ms());
         tracing::warn!(
             region = failed,
             standby = standby.name,
             is_current = standby.is_current,
             "reactivating a standby in place of the last serving region"
         );
-        for command in commands {
-            admin_result(self.node.control.global(&command).await)?;
-        }
+        admin_result(self.node.control.global(&command).await)?;
         Ok(expected_epoch + 1)
     }
 }

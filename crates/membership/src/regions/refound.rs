@@ -5,12 +5,14 @@
 //!
 //! - No group is created while a node of the lost region responds, unless that region has created
 //!   its own.
+//! - No group is created while a member refuses the handshake for its version. It may be serving in the old group.
 //! - The new group replaces every group that a node of this region has entered. A majority of the
 //!   nodes is queried, and is notified before the node that bootstraps the group.
 //!
 //! Tested by `cluster_tests/regions/two_regions.rs` of `meridian-node`.
 
 use crate::control_groups::global_group::GlobalGroupReport;
+use crate::legacy;
 use crate::regions::state::RegionOperations;
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -38,8 +40,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The nodes' reports about their global groups.
 struct Survey {
     reports: BTreeMap<NodeId, GlobalGroupReport>,
-    /// Nodes whose release does not support the request, or that are still converting their data.
-    unsupported: Vec<NodeId>,
+    /// Nodes that refuse the request because they are still starting.
+    starting: Vec<NodeId>,
 }
 
 fn names(nodes: impl IntoIterator<Item = NodeId>) -> String {
@@ -158,11 +160,11 @@ impl RegionOperations {
         let state = self.node.control.global_state();
         let staying = state.nodes().iter().filter(|(_, known)| !known.state.is_removed());
         let asked = staying.map(|(id, _)| async { (*id, self.groups.ask_global_group(*id).await) });
-        let mut survey = Survey { reports: BTreeMap::new(), unsupported: Vec::new() };
+        let mut survey = Survey { reports: BTreeMap::new(), starting: Vec::new() };
         for (id, response) in join_all(asked).await {
             match response {
                 Ok(report) => drop(survey.reports.insert(id, report)),
-                Err(CallError::Refused(_)) => survey.unsupported.push(id),
+                Err(CallError::Refused(_)) => survey.starting.push(id),
                 Err(CallError::NotSent | CallError::Unknown) => {}
             }
         }
@@ -177,10 +179,15 @@ impl RegionOperations {
         is_rival: impl Fn(&GlobalGroupReport) -> bool,
         force: bool,
     ) -> Result<(), AdminError> {
-        if !survey.unsupported.is_empty() {
+        if let Some(outdated) = legacy::describe_outdated_members(&self.node) {
             return Err(AdminError::Refused(format!(
-                "the global group cannot be recreated while nodes run an older release or are still starting: upgrade or await {}",
-                names(survey.unsupported.iter().copied())
+                "the global group cannot be recreated while {outdated}: stop it"
+            )));
+        }
+        if !survey.starting.is_empty() {
+            return Err(AdminError::Refused(format!(
+                "the global group cannot be recreated while nodes are still starting: wait for node {}",
+                names(survey.starting.iter().copied())
             )));
         }
         let working = survey.reports.iter().filter(|(id, one)| {

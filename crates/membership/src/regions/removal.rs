@@ -11,7 +11,6 @@
 use crate::regions::state::RegionOperations;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{RegionRemoved, RegionState};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Removal;
 use meridian_control::global::{Command, GlobalState, Refusal, RegionStatus};
 use meridian_replica::errors::{admin_result, unavailable_error};
@@ -144,13 +143,12 @@ impl RegionOperations {
         })
     }
 
-    /// Retries briefly, because the survivors cannot be compared while a partition changes its leader. It retries only
-    /// with conditional commands, which detect that `global` has become stale meanwhile.
+    /// Retries briefly, because the survivors cannot be compared while a partition changes its leader. The
+    /// conditions of the removal detect that `global` has become stale meanwhile.
     async fn await_equal_survivors(&self, global: &GlobalState, region: &str) -> bool {
         let began = rt::now();
-        let may_wait = global.feature_level().allows(Feature::Fencing);
         while !self.replication.survivors_have_same_changes(global, region).await {
-            if !may_wait || began.elapsed() >= RELAY_TIMEOUT {
+            if began.elapsed() >= RELAY_TIMEOUT {
                 return false;
             }
             rt::sleep(POLL_INTERVAL).await;
@@ -186,62 +184,9 @@ impl RegionOperations {
         region: &str,
         epoch: u64,
     ) -> Result<(), AdminError> {
-        if !global.has_conditional_commands() {
-            return self.retire_stepwise(global, region, epoch).await;
-        }
         match self.node.control.global(&self.retirement_command(global, region, epoch)).await {
             Ok(Err(Refusal::StaleVersion { .. })) => Err(tables_changed_error(region)),
-            Ok(Err(Refusal::StaleEpoch { .. })) => {
-                Err(removal_stopped_error(region, "nothing was removed"))
-            }
-            result => admin_result(result).map(drop),
-        }
-    }
-
-    /// The procedure below `Feature::Fencing`, which removes each replica and each node with a command of its own.
-    async fn retire_stepwise(
-        &self,
-        global: &GlobalState,
-        region: &str,
-        epoch: u64,
-    ) -> Result<(), AdminError> {
-        let at_ms = self.node.options.clock.now_ms();
-        for (name, _, _) in global.tables_of(region) {
-            let next_steps =
-                || self.node.control.global_state().retirement_steps(name, region, at_ms);
-            while let steps @ [_, ..] = next_steps().as_slice() {
-                for step in steps {
-                    self.propose_while_lost(region, epoch, step).await?;
-                }
-            }
-        }
-        for (node, _) in global.nodes_of(region) {
-            let command = Command::RemoveNode { node, replaced_by: None };
-            self.propose_while_lost(region, epoch, &command).await?;
-        }
-        Ok(())
-    }
-
-    /// Proposes one step of a removal below feature level 3. The check is not atomic with the step, which can take
-    /// effect just after a failback has begun.
-    async fn propose_while_lost(
-        &self,
-        region: &str,
-        epoch: u64,
-        command: &Command,
-    ) -> Result<(), AdminError> {
-        let global = self.groups.confirmed_global().await.map_err(unavailable_error)?;
-        if record(&global, region)?.epoch != epoch {
-            return Err(removal_stopped_error(
-                region,
-                "some of its replicas and nodes may have been removed",
-            ));
-        }
-        match self.node.control.global(command).await {
-            // The table changed concurrently, and its steps are planned again.
-            Ok(Err(Refusal::TableNotFound | Refusal::ReplicaNotFound | Refusal::LastReplica)) => {
-                Ok(())
-            }
+            Ok(Err(Refusal::StaleEpoch { .. })) => Err(removal_stopped_error(region)),
             result => admin_result(result).map(drop),
         }
     }
@@ -271,10 +216,10 @@ fn lost_majority_warning(table: &str) -> String {
     )
 }
 
-fn removal_stopped_error(region: &str, effect: &str) -> AdminError {
+fn removal_stopped_error(region: &str) -> AdminError {
     AdminError::Refused(format!(
-        "the state of {region} changed during its removal, for example by a failback, and {effect}: check \
-         `admin regions`, and repeat the command if the region is still to be removed"
+        "the state of {region} changed during its removal, for example by a failback, and nothing was removed: \
+         check `admin regions`, and repeat the command if the region is still to be removed"
     ))
 }
 

@@ -5,7 +5,6 @@
 use crate::regions::state::RegionOperations;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::RoleSet;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState};
 use meridian_replica::errors::{admin_result, unavailable_error};
 use meridian_replication::regions::record;
@@ -19,7 +18,7 @@ impl RegionOperations {
                 "the bootstrap of the cluster is not complete; repeat the command",
             ));
         }
-        let global = self.replication.confirmed_state_with(Feature::WitnessRole).await?;
+        let global = self.replication.confirmed_state().await?;
         let changed = record(&global, region)?.is_witness != is_witness;
         if changed && is_witness {
             self.check_no_tables(&global, region).await?;

@@ -15,7 +15,6 @@ use meridian_admin::types::{
 };
 use meridian_admin::{Body, members, readiness};
 use meridian_client::{AccessKey, Secret, cluster_file};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_derive::ThreadSafe;
 use meridian_drill::GlobalOptions;
 use meridian_drill::cluster::url::is_confidential;
@@ -321,13 +320,21 @@ impl Cluster {
         &self,
         call: &Call<R>,
     ) -> Vec<(Option<String>, anyhow::Result<R>)> {
+        self.query_each_region_within(call, READ_TIMEOUT).await
+    }
+
+    /// Like `query_each_region`, with the given timeout for each node.
+    pub async fn query_each_region_within<R: Body>(
+        &self,
+        call: &Call<R>,
+        timeout: Duration,
+    ) -> Vec<(Option<String>, anyhow::Result<R>)> {
         let sources = self.regions.iter().flat_map(|(name, nodes)| match name.is_empty() {
             true => nodes.chunks(1).map(|node| (None, node)).collect(),
             false => vec![(Some(name.clone()), nodes.as_slice())],
         });
-        let requests = sources.map(async |(name, nodes)| {
-            (name, self.first_response(nodes, call, READ_TIMEOUT).await)
-        });
+        let requests = sources
+            .map(async |(name, nodes)| (name, self.first_response(nodes, call, timeout).await));
         futures_util::future::join_all(requests).await
     }
 
@@ -382,15 +389,6 @@ impl Cluster {
         let inside = self.regions.iter().filter(|(name, _)| is_affected(name));
         let nodes = outside.chain(inside).flat_map(|(_, nodes)| nodes);
         self.send_change_to_nodes(nodes, call, |_| false).await
-    }
-
-    pub async fn feature_level(&self) -> anyhow::Result<FeatureLevel> {
-        Ok(self
-            .read_any(&calls::status())
-            .await?
-            .feature_level
-            .map(FeatureLevel)
-            .unwrap_or_default())
     }
 
     /// The timeout for a change.

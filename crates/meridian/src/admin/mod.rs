@@ -123,7 +123,9 @@ async fn execute(
             }
             response
         }
-        AdminCommand::Upgrade(UpgradeCommand::Finalize) => upgrade::finalize(&cluster).await?,
+        AdminCommand::Upgrade(UpgradeCommand::Finalize { yes }) => {
+            upgrade::finalize(&cluster, *yes).await?
+        }
         AdminCommand::Region(command) => regions::run(&cluster, command).await?,
         AdminCommand::Node(command) => nodes::run(&cluster, command, globals).await?,
         AdminCommand::Fault(command) => return faults::run(&cluster, command, globals).await,
@@ -159,10 +161,9 @@ async fn execute(
 fn with_node_counts(regions: &Regions) -> Value {
     let mut document = regions.to_json();
     for (row, region) in show::rows(&mut document, "regions").zip(&regions.regions) {
-        let nodes = region.endpoints.as_ref().map(Vec::len);
         if let Value::Object(fields) = row {
             fields.remove("endpoints");
-            fields.insert("nodes".to_owned(), json!(nodes));
+            fields.insert("nodes".to_owned(), json!(region.endpoints.len()));
         }
     }
     document

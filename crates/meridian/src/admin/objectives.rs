@@ -6,9 +6,8 @@ use super::ask::Cluster;
 use super::show;
 use crate::output;
 use clap::{ArgGroup, Args, Subcommand};
-use meridian_admin::client::CallError;
 use meridian_admin::types::{Objective, Objectives, RemoveObjectiveRequest};
-use meridian_admin::{Body, ErrorCode, calls, objectives};
+use meridian_admin::{Body, calls, objectives};
 use meridian_drill::GlobalOptions;
 use meridian_drill::cli::durations::parse_duration;
 use meridian_drill::errln;
@@ -86,16 +85,7 @@ pub(super) async fn run(
     command: &ObjectiveCommand,
     globals: &GlobalOptions,
 ) -> anyhow::Result<()> {
-    let result = execute(cluster, command).await.map_err(|error| {
-        let is_old = matches!(
-            error.downcast_ref(),
-            Some(CallError::Refused { code: ErrorCode::UnknownRoute, .. })
-        );
-        match is_old {
-            true => error.context("objectives require release 0.5.0 on every node"),
-            false => error,
-        }
-    })?;
+    let result = execute(cluster, command).await?;
     output::print_result(globals.output, &result, text);
     Ok(())
 }

@@ -3,7 +3,6 @@
 use super::ask::Cluster;
 use anyhow::{Context, bail};
 use clap::Subcommand;
-use meridian_admin::client::CallError;
 use meridian_admin::types::{CancelRequest, OperationState, Operations};
 use meridian_admin::{Body, calls};
 use meridian_drill::errln;
@@ -25,12 +24,7 @@ async fn collect(cluster: &Cluster) -> anyhow::Result<(Operations, Vec<String>)>
     if responses.is_empty()
         && let Some((_, error)) = failures.pop()
     {
-        let is_old = matches!(error.downcast_ref(), Some(CallError::Refused { status: 404, .. }));
-        return Err(if is_old {
-            error.context("listing operations requires release 0.4.0 on the nodes")
-        } else {
-            error
-        });
+        return Err(error);
     }
     let warning = |(region, error)| format!("the operations of {region} are not listed: {error}");
     Ok((Operations::merged(responses), failures.into_iter().map(warning).collect()))

@@ -7,7 +7,6 @@ use anyhow::{Context, bail};
 use clap::Subcommand;
 use meridian_admin::calls;
 use meridian_admin::types::{OperationState, SplitRequest, TableSplitRequest};
-use meridian_control::feature_level::Feature;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -48,10 +47,10 @@ pub(super) async fn run(cluster: &Cluster, command: &PartitionCommand) -> anyhow
                 );
                 confirm_on_terminal(&question).await?;
             }
-            if partition.is_none() && cluster.feature_level().await?.allows(Feature::Fencing) {
-                return split_table(cluster, table).await;
+            match partition {
+                Some(partition) => split_partition(cluster, table, *partition).await,
+                None => split_table(cluster, table).await,
             }
-            split(cluster, table, *partition).await
         }
     }
 }
@@ -99,26 +98,10 @@ async fn split_table(cluster: &Cluster, table: &str) -> anyhow::Result<Value> {
     Ok(json!({ "table": table, "splits": split.splits }))
 }
 
-/// Splits one partition at a time, so that writes pause in only one.
-async fn split(cluster: &Cluster, table: &str, only: Option<u64>) -> anyhow::Result<Value> {
-    let parents = match only {
-        Some(partition) => vec![partition],
-        None => {
-            let listed = cluster.read_any(&calls::partitions(table)).await?;
-            listed.partitions.iter().map(|one| one.partition).collect()
-        }
-    };
-    let mut splits = Vec::new();
-    for (done, partition) in parents.iter().enumerate() {
-        let body = SplitRequest { table: table.to_owned(), partition: *partition };
-        let split = cluster.send_change(&calls::split_partition(&body).verbatim(), None).await;
-        splits.push(split.with_context(|| match &parents[done..] {
-            [_] if done == 0 => format!("cannot split partition {partition} of table {table}"),
-            rest => format!(
-                "{done} of {} partitions of table {table} were split; use --partition for the others, {rest:?}",
-                parents.len()
-            ),
-        })?);
-    }
-    Ok(json!({ "table": table, "splits": splits }))
+async fn split_partition(cluster: &Cluster, table: &str, partition: u64) -> anyhow::Result<Value> {
+    let body = SplitRequest { table: table.to_owned(), partition };
+    let split = cluster.send_change(&calls::split_partition(&body).verbatim(), None).await;
+    let split =
+        split.with_context(|| format!("cannot split partition {partition} of table {table}"))?;
+    Ok(json!({ "table": table, "splits": [split] }))
 }

@@ -41,10 +41,6 @@ pub(super) async fn run(
     for (node, response) in ask_all(cluster, &calls::top()).await {
         match response {
             Ok(top) => nodes.push(top),
-            Err(CallError::Refused { status: 404, .. }) => {
-                warnings
-                    .insert(format!("{node} is not included, because its release precedes 0.4.0"));
-            }
             Err(error) => drop(warnings.insert(format!("{node} is not included: {error}"))),
         }
     }

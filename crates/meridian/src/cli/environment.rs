@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - A drill reaches an existing cluster only through `--cluster`, and `--endpoint` disables every default.
-//! - The commands of releases before 0.6.0 find a running server only on a terminal. A script therefore reaches no
-//!   cluster that its user has not named.
+//! - `admin`, `console`, `report`, `verify` and `monitor` find a running server only on a terminal. In a script, they
+//!   therefore reach no cluster that the user has not named.
 //!
 //! Tested by `test_command_line.py` and `test_selection.py` in `tests/operations/cluster`.
 

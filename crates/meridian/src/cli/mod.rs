@@ -284,19 +284,6 @@ mod tests {
         }
     }
 
-    /// Scripts written against release 0.1.0 use these.
-    #[test]
-    fn old_names_of_commands_and_options_parse() {
-        for line in [
-            "admin region restore us-east-1",
-            "drill region-loss --phase 0s --aftermath 1s --patience 90s",
-            "drill restore --patience 5m",
-        ] {
-            let words = std::iter::once("meridian").chain(line.split_whitespace());
-            Cli::try_parse_from(words).unwrap_or_else(|e| panic!("{line}: {e}"));
-        }
-    }
-
     #[test]
     fn wrong_lines_are_refused() {
         for line in [

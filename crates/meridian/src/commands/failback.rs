@@ -104,7 +104,7 @@ async fn check(cluster: &Cluster, region: &str, advice: &Advice) -> anyhow::Resu
 
 /// Whether a router may use the region again, and does so if it prefers it.
 fn has_returned(router: &RouterStatus, region: &str) -> bool {
-    let is_preferred = router.group.iter().flatten().next().is_some_and(|first| first == region);
+    let is_preferred = router.group.first().is_some_and(|first| first == region);
     let is_abandoned = router.regions.iter().any(|it| it.name == region && it.abandoned);
     !is_abandoned && (router.region == region || !is_preferred)
 }

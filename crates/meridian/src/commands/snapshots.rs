@@ -60,7 +60,7 @@ impl Scene {
         });
         RouterStatus {
             region: running[0].clone(),
-            group: Some(REGIONS.map(str::to_owned).to_vec()),
+            group: REGIONS.map(str::to_owned).to_vec(),
             failover_order: Some(running[1..].to_vec()),
             regions: regions.to_vec(),
             ..RouterStatus::default()
@@ -70,10 +70,10 @@ impl Scene {
     fn status_of(&self, own: &str) -> ClusterStatus {
         let mut status = ClusterStatus {
             cluster_id: Some("c".to_owned()),
-            feature_level: Some(5),
+            feature_level: 5,
             node: node_ids(own)[0],
             region: own.to_owned(),
-            health: Some(vec![RegionHealth { region: own.to_owned(), ..RegionHealth::default() }]),
+            health: vec![RegionHealth { region: own.to_owned(), ..RegionHealth::default() }],
             ..ClusterStatus::default()
         };
         for region in [None, Some(own.to_owned())] {

@@ -60,11 +60,28 @@ pub async fn start(
     Ok(LaunchedNode { handler, node })
 }
 
+/// Fails if the data directory needs `upgrade_without_rollback` and the configuration lacks it. Call this before
+/// anything writes to the directory, so that a refused node can return to the release that it ran.
+pub fn check_upgrade(config: &NodeConfig) -> anyhow::Result<()> {
+    if matches!(config.engine, EngineChoice::Memory) {
+        return Ok(());
+    }
+    let node = NodeId(config.node_id);
+    meridian_node::check_upgrade(
+        &config.data_dir,
+        node,
+        &config.region,
+        config.upgrade_without_rollback,
+    )
+    .context("the node cannot start")
+}
+
 pub async fn options(
     config: &NodeConfig,
     kind: Kind,
     switch: Switch,
 ) -> anyhow::Result<NodeOptions> {
+    check_upgrade(config)?;
     let secret_bytes = config.cluster_secret.as_ref().map_or(0, |s| s.reveal().len());
     anyhow::ensure!(
         secret_bytes <= SECRET_BYTES_MAX,
@@ -172,12 +189,9 @@ pub async fn options(
         file_keys,
         clients: client_service(config),
         // A listener that requires TLS receives no unencrypted calls, so it always requires nonces.
-        require_admin_nonces: if config.tls.admin == TlsMode::Required {
-            Some(true)
-        } else {
-            config.require_admin_nonces
-        },
+        require_admin_nonces: config.require_admin_nonces || config.tls.admin == TlsMode::Required,
         require_named_keys: config.require_named_keys,
+        upgrade_without_rollback: config.upgrade_without_rollback,
     })
 }
 

@@ -62,6 +62,8 @@ pub async fn node(
     console: Option<Embedded>,
     dev_folder: Option<&Path>,
 ) -> anyhow::Result<()> {
+    // The admin port may write to the data directory before the node starts.
+    launch::check_upgrade(&config)?;
     let region = config.region.clone();
     let handlers = config.destinations.clone();
     let authority =

@@ -119,6 +119,7 @@ mod tests {
                 partitions: vec![PartitionStatus {
                     info,
                     table: Some("t".into()),
+                    has_majority: true,
                     ..Default::default()
                 }],
                 ..Default::default()

@@ -2,8 +2,7 @@
 
 use async_trait::async_trait;
 use meridian_admin::calls::Call;
-use meridian_admin::types::{Regions, RestoreJob, RestoreJobRequest, RestoredTable};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_admin::types::{Regions, RestoreJob};
 use serde_json::Value;
 use std::rc::Rc;
 
@@ -20,16 +19,11 @@ pub trait Connection {
 
     async fn regions(&self) -> anyhow::Result<Regions>;
 
-    async fn feature_level(&self) -> anyhow::Result<FeatureLevel>;
-
     /// Returns the job once it has completed or failed.
     async fn await_job(&self, job: RestoreJob) -> anyhow::Result<RestoreJob>;
 
     /// Waits until a table that is being restored serves requests.
     async fn await_table(&self, table: &str) -> anyhow::Result<()>;
-
-    /// Executes the request in a cluster whose feature level has no restore jobs.
-    async fn restore_without_job(&self, request: &RestoreJobRequest) -> Vec<RestoredTable>;
 
     /// Shows the operator one line of progress or advice.
     fn show(&self, line: &str);

@@ -109,7 +109,7 @@ pub(crate) fn remedy(
 
 /// Records the tables of a job. A job that was already running keeps its original tables, although more may have become
 /// readable since, so a requested table that it lacks has failed.
-pub(crate) fn record(
+fn record(
     outcomes: &mut BTreeMap<String, RestoredTable>,
     request: &RestoreJobRequest,
     reported: anyhow::Result<Vec<RestoredTable>>,

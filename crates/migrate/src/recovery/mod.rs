@@ -32,8 +32,7 @@ use source::Source;
 
 /// Runs a recovery. An error means that nothing was changed; a later failure is part of the outcome.
 pub async fn recover(nodes: &Nodes, request: &Request) -> anyhow::Result<Outcome> {
-    let level = nodes.feature_level().await?;
-    let source = Source::read(nodes, level, request).await?;
+    let source = Source::read(nodes, request).await?;
     let lost = LostCluster::new(&source.stored.descriptions);
     let selection = select(&Vec::from_iter(&source.entries), &lost, request);
     match &request.scope {
@@ -42,7 +41,7 @@ pub async fn recover(nodes: &Nodes, request: &Request) -> anyhow::Result<Outcome
         }
         Scope::Region(scope) => {
             let plan = region::plan::plan(request, scope, &source, &lost, &selection);
-            region::recover(nodes, level, request, &source, plan.map_err(anyhow::Error::msg)?).await
+            region::recover(nodes, request, &source, plan.map_err(anyhow::Error::msg)?).await
         }
     }
 }

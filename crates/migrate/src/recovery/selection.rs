@@ -27,7 +27,7 @@ pub(crate) const SAME_COMPLETENESS_MS: u64 = 5_000;
 /// One copy is clearly later than another if their points in time differ by more than this.
 pub(crate) const CLEARLY_LATER_MS: u64 = 60_000;
 
-/// The copy of a table with the newest data. A copy created below feature level 4 has no `complete_ms`, so its point
+/// The copy of a table with the newest data. If a copy has no `complete_ms`, its point
 /// in time is used instead.
 fn newest<'a>(copies: &[&'a Archived]) -> Option<&'a Archived> {
     // A copy contains every write of the earlier copies of its region, even if its own `complete_ms` is lower.

@@ -12,7 +12,6 @@ use meridian_admin::types::{
     Archive, ArchiveQuery, Archived, ArchivedKind, DescribedTable, DescriptionsQuery,
     VaultDescriptions,
 };
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::region::ArchiveOwner;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,17 +33,9 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub async fn read(
-        nodes: &Nodes,
-        level: FeatureLevel,
-        request: &Request,
-    ) -> anyhow::Result<Source> {
-        match (&request.scope, &request.vault) {
-            (Scope::Cluster(_), Some(_)) => level.require(Feature::VaultRecovery)?,
-            (Scope::Cluster(_), None) => bail!("a whole cluster is recovered only from a vault"),
-            // A node of an earlier release would ignore the vault, and list the archive instead.
-            (Scope::Region(_), Some(_)) => level.require(Feature::BackupPlans)?,
-            (Scope::Region(_), None) => {}
+    pub async fn read(nodes: &Nodes, request: &Request) -> anyhow::Result<Source> {
+        if matches!(request.scope, Scope::Cluster(_)) && request.vault.is_none() {
+            bail!("a whole cluster is recovered only from a vault");
         }
         let vault = request.vault.clone();
         let query = ArchiveQuery { vault: vault.clone(), at_ms: request.at_ms() };
@@ -54,14 +45,8 @@ impl Source {
             (Scope::Region(_), Some(cluster)) => cluster.clone(),
             (_, named) => source_cluster(&listing, named.as_deref())?.to_owned(),
         };
-        let descriptions =
-            if vault.is_some() { Feature::VaultRecovery } else { Feature::ArchiveDescriptions };
-        let stored = if level.allows(descriptions) {
-            let query = DescriptionsQuery { vault, cluster: cluster.clone() };
-            send(nodes, calls::vault_descriptions(&query)).await?
-        } else {
-            VaultDescriptions::default()
-        };
+        let query = DescriptionsQuery { vault, cluster: cluster.clone() };
+        let stored = send(nodes, calls::vault_descriptions(&query)).await?;
         Source::new(listing, cluster, stored, request)
     }
 

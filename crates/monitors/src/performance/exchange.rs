@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - At most one report is in flight to each peer, and nodes of earlier releases are sent nothing.
+//! - At most one report is in flight to each peer, and none is sent to a peer that is not connected.
 //! - One slow node does not make all others report to each other more often.
 //!
 //! Tested below.
@@ -13,7 +13,7 @@ use meridian_control::health::NodeReport;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
-use meridian_transport::{CallError, HEALTH_REPORTS, Kind};
+use meridian_transport::{CallError, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -106,12 +106,12 @@ impl Exchange {
         self.samples += 1;
     }
 
-    fn is_supported_by(&self, peer: NodeId) -> bool {
-        self.node.peers.protocol(peer) >= Some(HEALTH_REPORTS)
+    fn is_connected(&self, peer: NodeId) -> bool {
+        self.node.peers.protocol(peer).is_some()
     }
 
     fn send(&mut self, peer: NodeId, message: Bytes) {
-        if !self.is_supported_by(peer) {
+        if !self.is_connected(peer) {
             return;
         }
         let timer = self.timers.entry(peer).or_default().clone();
@@ -136,7 +136,7 @@ impl Exchange {
         for region in global.regions().keys().filter(|name| **name != self.node.options.region) {
             let nodes = global.nodes_of(region).map(|(id, _)| id);
             let candidates: Vec<NodeId> =
-                nodes.filter(|id| self.node.is_alive(*id) && self.is_supported_by(*id)).collect();
+                nodes.filter(|id| self.node.is_alive(*id) && self.is_connected(*id)).collect();
             let Some(&other) = candidates.get(self.polls % candidates.len().max(1)) else {
                 continue;
             };

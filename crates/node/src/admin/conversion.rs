@@ -13,7 +13,6 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::types::{AddReplicaRequest, ConvertRequest, RevertRequest, StrongConversion};
 use meridian_api::backend::ChangeError;
 use meridian_base::{GroupId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, GlobalTable, Refusal, SettingsCommand};
 use meridian_control::region::{RegionState, TableRecord};
 use meridian_control::strong::{Phase, REGIONS, STRONG_TABLES_MAX};
@@ -67,7 +66,7 @@ pub(super) async fn convert(
     node: &Node,
     request: ConvertRequest,
 ) -> Result<StrongConversion, AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::OrdinaryStrongTables).await?;
+    let global = node.replication.confirmed_state().await?;
     let state = node.context.await_region_quorum().await?;
     let mut wanted = BTreeSet::from_iter(request.replicas.iter().map(String::as_str));
     wanted.insert(state.name());
@@ -147,7 +146,7 @@ pub(super) async fn revert(
     node: &Node,
     request: RevertRequest,
 ) -> Result<StrongConversion, AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::OrdinaryStrongTables).await?;
+    let global = node.replication.confirmed_state().await?;
     let state = node.context.await_region_quorum().await?;
     let mut shared = Vec::new();
     let mut unfinished = Vec::new();

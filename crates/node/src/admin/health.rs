@@ -8,7 +8,6 @@ use meridian_base::NodeId;
 use meridian_control::global::RegionStatus;
 use meridian_control::health::{ProbeHealth, RegionHealth};
 use meridian_replica::health::disk_space::DiskFault;
-use meridian_replication::currency::view::is_lost_automatically;
 use std::collections::BTreeMap;
 
 /// The response of `/health/region`: `Ok` while load balancers should send clients here, and otherwise the reason.
@@ -21,8 +20,7 @@ pub fn region_ready(node: &Node) -> Result<(), String> {
     let assessment = node.context.items.currency.assessment();
     if let Some(record) = global.regions().get(&node.context.options.region) {
         // The other regions lack this region's latest writes, and this region fails back automatically.
-        let keeps_traffic = assessment.reported.has_kept_serving
-            && is_lost_automatically(&node.context, &global, record);
+        let keeps_traffic = assessment.reported.has_kept_serving && record.automatic_loss.is_some();
         if !record.takes_traffic() && !keeps_traffic {
             return Err(format!("the region is {}", record.status.name()));
         }

@@ -115,7 +115,7 @@ pub async fn status(node: &Node) -> ClusterStatus {
                 .catalog()
                 .table_by_id(record.table)
                 .is_some_and(|it| it.is_loading(record)),
-            has_majority: Some(has_majority(node, record, observed)),
+            has_majority: has_majority(node, record, observed),
         }
     });
     let (partitions, unrouted) = partitions.partition(|partition| partition.info.is_routed());
@@ -168,7 +168,8 @@ pub async fn status(node: &Node) -> ClusterStatus {
         stalled_operations: super::operations::stalled_operations(node),
         cluster_id: global.cluster().map(|cluster| cluster.id.clone()),
         cluster_created_ms: global.cluster().map(|cluster| cluster.created_ms),
-        feature_level: Some(global.feature_level().0),
+        feature_level: global.feature_level().0,
+        keeps_old_backups: global.is_supported() && global.keeps_old_backups(),
         node: node.context.id().0,
         region: node.context.options.region.clone(),
         ready: node.readiness.ready().err(),
@@ -186,7 +187,7 @@ pub async fn status(node: &Node) -> ClusterStatus {
         ],
         regions,
         nodes,
-        health: Some(node.context.performance.regions().into_iter().map(Into::into).collect()),
+        health: node.context.performance.regions().into_iter().map(Into::into).collect(),
         partitions,
         unrouted_partitions: unrouted,
         rpo_limits: enforced_limits(&state),

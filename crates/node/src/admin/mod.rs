@@ -43,13 +43,12 @@ use crate::admin::tasks::list_tasks;
 use crate::node::Node;
 use async_trait::async_trait;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
-use meridian_admin::types::UntimedFaults;
+use meridian_admin::types::{HeldBackups, UntimedFaults};
 use meridian_admin::{Body, Empty};
 use meridian_backup::jobs::rewind;
 use meridian_backup::plans::changes as plans;
 use meridian_backup::restore::jobs as restore_jobs;
 use meridian_comparison::reports;
-use meridian_control::feature_level::Feature;
 use meridian_control::health::ProbeHealth;
 use meridian_delivery::triggers;
 use serde_json::Value;
@@ -68,6 +67,25 @@ fn fault(
     Ok(UntimedFaults { clock_ahead_ms, disk_full })
 }
 
+/// Whether a node serves the call while it waits for the feature level: those that show why it waits, those that
+/// routers need, and the one that replaces a lost majority.
+fn is_served_at_gate(call: &AdminCall) -> bool {
+    matches!(
+        call,
+        AdminCall::Status
+            | AdminCall::Tables
+            | AdminCall::Regions { .. }
+            | AdminCall::Lag
+            | AdminCall::Tasks
+            | AdminCall::Operations
+            | AdminCall::OutageRecords
+            | AdminCall::ReadinessEvidence { .. }
+            | AdminCall::Notices(_)
+            | AdminCall::RouterHeartbeat(_)
+            | AdminCall::RegionFail { .. }
+    )
+}
+
 #[async_trait]
 impl AdminBackend for Node {
     async fn ready(&self) -> Result<(), String> {
@@ -83,6 +101,12 @@ impl AdminBackend for Node {
     }
 
     async fn call(&self, call: AdminCall) -> Result<Value, AdminError> {
+        if !is_served_at_gate(&call)
+            && let Some(reason) = self.membership.gate.waiting_reason()
+        {
+            let reason = self.membership.exclusion_reason().unwrap_or(reason);
+            return Err(AdminError::Unavailable(reason));
+        }
         Ok(match call {
             AdminCall::Status => status(self).await.to_json(),
             AdminCall::Tables => list_tables(self).await.to_json(),
@@ -131,7 +155,7 @@ impl AdminBackend for Node {
                 index_entries(self, &table, &index, partition, after.as_deref()).await?.to_json()
             }
             AdminCall::Comparisons { keys } => {
-                reports::show(&self.comparator, keys).await?.to_json()
+                reports::show(&self.comparator, keys).await.to_json()
             }
             AdminCall::StartComparisons { table, run } => {
                 reports::start(&self.comparator, table.as_deref(), run).await?.to_json()
@@ -170,7 +194,7 @@ impl AdminBackend for Node {
             AdminCall::CopyBackup(request) => plans::copy(&self.plans, request).await?.to_json(),
             AdminCall::Triggers => triggers::list(&self.context.control.global_state()).to_json(),
             AdminCall::ChangeTrigger(call) => {
-                let global = self.replication.confirmed_state_with(Feature::Delivery).await?;
+                let global = self.replication.confirmed_state().await?;
                 triggers::execute_call(&self.delivery, &global, *call).await?.to_json()
             }
             AdminCall::BackupPlans => plans::list_plans(&self.context).to_json(),
@@ -254,6 +278,14 @@ impl AdminBackend for Node {
                 self.membership.cluster_init(nodes).await?.to_json()
             }
             AdminCall::FinalizeUpgrade => self.upgrade.finalize_upgrade().await?.to_json(),
+            AdminCall::HeldBackups => {
+                let expiring = meridian_backup::legacy::held_backups(&self.plans).await?;
+                HeldBackups { region: self.context.options.region.clone(), expiring }.to_json()
+            }
+            AdminCall::ReleaseOldBackups => {
+                self.upgrade.release_old_backups().await?;
+                Empty {}.to_json()
+            }
             AdminCall::RegionFail { region, override_epoch, without_majority, force } => {
                 let mut warning = None;
                 if without_majority {

@@ -6,7 +6,6 @@ use crate::node::Node;
 use meridian_admin::Empty;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Objective, Objectives, TableObjective, UnmatchedSelector};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState, OBJECTIVES_MAX, RecoveryObjective, Refusal};
 use meridian_control::region::RegionState;
 use meridian_control::table::TableStatus;
@@ -63,7 +62,7 @@ fn evaluate(global: &GlobalState, region: &RegionState) -> Objectives {
 
 pub(super) async fn set(node: &Node, request: Objective) -> Result<Empty, AdminError> {
     let name = request.name.clone();
-    let objective = admit(node, request, Feature::Objectives).await?;
+    let objective = admit(node, request).await?;
     let command = Command::Objective { name: name.clone(), objective: Some(objective) };
     admin_result(node.context.control.global(&command).await)?;
     tracing::info!(objective = name, "a recovery objective was set");
@@ -72,7 +71,7 @@ pub(super) async fn set(node: &Node, request: Objective) -> Result<Empty, AdminE
 
 pub(super) async fn extend(node: &Node, request: Objective) -> Result<Empty, AdminError> {
     let name = request.name.clone();
-    let objective = admit(node, request, Feature::Protection).await?;
+    let objective = admit(node, request).await?;
     let command = Command::ExtendObjective { name: name.clone(), objective };
     let outcome = node.context.control.global(&command).await;
     if matches!(outcome, Ok(Err(Refusal::StaleVersion { .. }))) {
@@ -91,15 +90,11 @@ pub(super) async fn extend(node: &Node, request: Objective) -> Result<Empty, Adm
 }
 
 /// Validates an objective, and checks that the cluster can store it.
-async fn admit(
-    node: &Node,
-    request: Objective,
-    feature: Feature,
-) -> Result<Box<RecoveryObjective>, AdminError> {
+async fn admit(node: &Node, request: Objective) -> Result<Box<RecoveryObjective>, AdminError> {
     let Objective { name, tables, tags, exclude, rto_ms_max, rpo_ms_max } = request;
     let objective = RecoveryObjective { tables, tags, exclude, rto_ms_max, rpo_ms_max };
     check(&name, &objective).map_err(AdminError::Invalid)?;
-    let global = node.replication.confirmed_state_with(feature).await?;
+    let global = node.replication.confirmed_state().await?;
     if !global.objectives().contains_key(&name) && global.objectives().len() >= OBJECTIVES_MAX {
         return Err(AdminError::Refused(format!(
             "the cluster has the maximum of {OBJECTIVES_MAX} objectives; remove one, or let one select more tables"
@@ -127,7 +122,7 @@ fn check(name: &str, objective: &RecoveryObjective) -> Result<(), String> {
 }
 
 pub(super) async fn remove(node: &Node, name: String) -> Result<Empty, AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::Objectives).await?;
+    let global = node.replication.confirmed_state().await?;
     if !global.objectives().contains_key(&name) {
         return Err(AdminError::NotFound(format!(
             "there is no objective {name}; see `meridian admin objective list`"

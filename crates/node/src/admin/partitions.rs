@@ -7,7 +7,6 @@ use meridian_admin::types::{
     Partition, PartitionState, Partitions, Split, StrongPlacement, TableSplit, TableSplitRequest,
 };
 use meridian_base::{GroupId, PartitionId, hex};
-use meridian_control::feature_level::Feature;
 use meridian_control::planner::Observed;
 use meridian_control::region::{Command, PartitionRecord, RegionState, Stage, TableSplitChange};
 use meridian_model::key::HASH_BYTES;
@@ -133,8 +132,6 @@ pub async fn table_split(
     node: &Node,
     request: &TableSplitRequest,
 ) -> Result<TableSplit, AdminError> {
-    let allowed = node.context.feature_level().require(Feature::Fencing);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     let state = node.context.await_region_quorum().await?;
     let name = &request.table;
     let record = match request.table_id.as_ref().filter(|_| request.number.is_some()) {

@@ -18,7 +18,6 @@ use meridian_admin::types::{
 use meridian_api::backend::{Backend, ChangeError};
 use meridian_api::backups::point_in_time::restorable_window;
 use meridian_backup::plans::changes::describe_backup;
-use meridian_control::feature_level::Feature;
 use meridian_control::global;
 use meridian_control::region::{Command, LocalChange, RegionState, TableRecord};
 use meridian_control::regional_settings::RegionalSettings;
@@ -66,7 +65,7 @@ pub(super) async fn list(
     }
     Ok(RegionProtections {
         region: state.name().to_owned(),
-        feature_level: node.context.feature_level().0,
+        feature_level: node.context.control.global_state().feature_level().0,
         has_archive: node.archive.is_configured(),
         requires_keys: node.clients.requires_keys,
         tables,
@@ -142,7 +141,7 @@ pub(super) async fn add_replica(
         check_days(days, "recovery_days")?;
     }
     let region = request.region.as_str();
-    let global = node.replication.confirmed_state_with(Feature::Protection).await?;
+    let global = node.replication.confirmed_state().await?;
     let state = node.context.await_region_quorum().await?;
     let table = complete_table(&state, &request.table, Some(request.table_id))?;
     let status = global.table_by_id(table.id).and_then(|it| it.status_in(region));
@@ -217,7 +216,7 @@ pub(super) async fn keep_recovery(
         let change = LocalChange::Recovery(Some(request.days));
         let at_ms = node.context.options.clock.now_ms();
         let command = Command::ChangeOwn { name: table.name.clone(), change, at_ms };
-        let command = node.context.restrict_to_table(table, command);
+        let command = command.only_for(table);
         admin_result(node.context.control.region(&command).await)?;
         tracing::info!(table = table.name, days = request.days, "point-in-time recovery was set");
     }

@@ -8,14 +8,12 @@ use meridian_admin::types::{
     RegionState, Regions, TableState,
 };
 use meridian_base::{NodeId, TableId, Version};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, NodeRecord, RegionStatus};
 use meridian_geo::ReceivedTimestamps;
 use meridian_partition::ConflictRecord;
 use meridian_placement::planner::passes::global_voters;
 use meridian_replica::errors::unavailable_error;
 use meridian_replica::messages::regions::Findings;
-use meridian_replication::currency::view::is_lost_automatically;
 use meridian_replication::replication_status::RegionReplicationStatus;
 use meridian_replication::watch::{holders, lag_ms};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -24,7 +22,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
     let global = node.context.control.global_state();
     let (voters, is_settled) = global_voters(&node.context);
-    let has_handovers = global.feature_level().allows(Feature::Handovers);
     let regions = global.regions().iter().map(async |(name, region)| {
         let survivors_equal = match region.status {
             RegionStatus::Lost if survivors => {
@@ -51,8 +48,8 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
             incarnation: region.id.incarnation.into(),
             rebuild_completed: global.has_completed_rebuild(name),
             is_witness: region.is_witness,
-            lost_automatically: is_lost_automatically(&node.context, &global, region),
-            handover: has_handovers.then_some(&region.handover).map(Into::into),
+            lost_automatically: region.automatic_loss.is_some(),
+            handover: Some((&region.handover).into()),
             target,
             silent_to: silent,
             silent_ms: silent_ms(node, name),
@@ -65,7 +62,7 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
                 .lock()
                 .expect("the lock is not poisoned")
                 .contains(name),
-            endpoints: Some(endpoints(&global, name)),
+            endpoints: endpoints(&global, name),
             survivors_equal,
         }
     });
@@ -73,13 +70,13 @@ pub async fn list_regions(node: &Node, survivors: bool) -> Regions {
         own: node.context.options.region.clone(),
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         applied: Some(global.revision()),
-        tables_digest: Some(tables_digest(node)),
-        votes_settled: Some(is_settled),
-        region_failure_policy: Some(if node.context.options.auto_fail_ms.is_some() {
+        tables_digest: tables_digest(node),
+        votes_settled: is_settled,
+        region_failure_policy: if node.context.options.auto_fail_ms.is_some() {
             FailurePolicy::Auto
         } else {
             FailurePolicy::Manual
-        }),
+        },
         regions: join_all(regions).await,
         notices: node.context.notices.list(),
         table_routes: super::table_routes::list(&global),

@@ -4,7 +4,6 @@ use super::table_routes;
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{EnforcedRpoLimit, RpoLimitSet};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::region::RegionState;
 use meridian_control::rpo_limit::RpoLimit;
@@ -25,7 +24,7 @@ pub(super) async fn table_set_rpo(
         return Ok(RpoLimitSet { table: name.to_owned(), rpo_limit_ms, regions: Vec::new() });
     }
     // A stale state would refuse a table that has just become global.
-    let global = node.replication.confirmed_state_with(Feature::RpoLimit).await?;
+    let global = node.replication.confirmed_state().await?;
     let Some(table) = global.tables().get(name) else { return Err(not_global_error(node, name)) };
     let command = Command::SetRpoLimit { name: name.to_owned(), table: table.table, limit };
     admin_result(node.context.control.global(&command).await)?;

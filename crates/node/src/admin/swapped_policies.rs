@@ -121,7 +121,7 @@ impl SwappedPolicy {
         };
         let at_ms = node.options.clock.now_ms();
         let command = Command::ChangeOwn { name: table.name.clone(), change, at_ms };
-        let command = node.restrict_to_table(table, command);
+        let command = command.only_for(table);
         admin_result(node.control.region(&command).await)?;
         Ok(())
     }

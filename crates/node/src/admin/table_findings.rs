@@ -7,7 +7,6 @@ use meridian_admin::types::{
     PromoteRequest, Promoted, TableFinding, TableFindingKind, WaiveRequest, Waived,
 };
 use meridian_base::{TableId, is_ahead_of_clock};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, Expected, GlobalState};
 use meridian_control::region::{self, LocalChange, RegionState, TableRecord};
 use meridian_control::regional_settings::MissingSetting;
@@ -151,7 +150,7 @@ pub async fn promote(
     node: &Node,
     PromoteRequest { table: name }: PromoteRequest,
 ) -> Result<Promoted, AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::Fencing).await?;
+    let global = node.replication.confirmed_state().await?;
     let Some(table) = global.tables().get(&name) else {
         // A promoted table with one replica is regional.
         node.context.catalog().table(&name).ok_or_else(|| AdminError::table_not_found(&name))?;

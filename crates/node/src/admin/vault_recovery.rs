@@ -9,7 +9,6 @@ use meridian_admin::types::{
     KinesisPrecision, KinesisState, RecoverKinesisRequest, RecoverStrongRequest, RecoveredKinesis,
     RecoveredTable, RecoveredTables, RestoredCopy, RestoredHistory, StrongConversion,
 };
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, KinesisChange, KinesisDestination, KinesisStatus, Precision, TableRecord,
 };
@@ -62,13 +61,12 @@ fn destination(kinesis: &KinesisDestination) -> RecoveredKinesis {
     RecoveredKinesis { stream_arn: kinesis.stream_arn.clone(), state, error }
 }
 
-/// Converts a table whose replicas the recovery configures itself. Below `Feature::OrdinaryStrongTables`, this is the
-/// only way to convert a table with items.
+/// Converts a table whose replicas the recovery configures itself.
 pub(super) async fn make_strong(
     node: &Node,
     RecoverStrongRequest { table: name, replicas, witness, check_only }: RecoverStrongRequest,
 ) -> Result<StrongConversion, AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::VaultRecovery).await?;
+    let global = node.replication.confirmed_state().await?;
     let state = node.context.await_region_quorum().await?;
     let table = named_table(&state, &name)?;
     if let Some(record) = strong_record(&global, &table)? {
@@ -78,9 +76,6 @@ pub(super) async fn make_strong(
     if check_only {
         return Err(refusal(&table, "is not becoming strong, or that was cancelled"));
     }
-    if copy_of(&table).is_none() && !global.feature_level().allows(Feature::OrdinaryStrongTables) {
-        return Err(refusal(&table, "was not restored from a vault; use UpdateTable"));
-    }
     begin(node, &[table], OtherRegions { replicas, witness }, Default::default()).await
 }
 
@@ -88,8 +83,6 @@ pub(super) async fn change_kinesis(
     node: &Node,
     RecoverKinesisRequest { table: name, stream, enable }: RecoverKinesisRequest,
 ) -> Result<(), AdminError> {
-    let allowed = node.context.feature_level().require(Feature::VaultRecovery);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     let state = node.context.await_region_quorum().await?;
     let table = state.tables().get(&name).filter(|it| it.is_visible());
     let table = table.ok_or_else(|| AdminError::table_not_found(&name))?;

@@ -3,7 +3,6 @@
 //! # Invariants
 //!
 //! - A secret is returned only once, by the call that creates its access key.
-//! - Nothing is stored until every node of the cluster supports identities.
 //!
 //! Tested below, and by `cluster_tests/security/identities.rs`.
 
@@ -16,9 +15,7 @@ use meridian_admin::types::{
     self, HolderChanged, HolderName, KeyChanged, KeySummary, KeysReset, MembershipChanged, NewKey,
     PolicyChanged, Principal, StoredPolicy,
 };
-use meridian_api::policies::policy_level;
-use meridian_base::{LogIndex, NodeId};
-use meridian_control::feature_level::Feature;
+use meridian_base::LogIndex;
 use meridian_control::global::{Command, GlobalState, Refusal as GlobalRefusal};
 use meridian_control::identities::{
     AccessKey, AdminPermission, Change, Grants, Holder, Identities, Kind, Refusal,
@@ -26,7 +23,6 @@ use meridian_control::identities::{
 use meridian_control::time::iso_label;
 use meridian_replica::errors::admin_result;
 use meridian_runtime as rt;
-use meridian_transport::IDENTITIES;
 use meridian_wire::sigv4::Credential;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -51,23 +47,6 @@ fn random_text(length: usize, alphabet: &[u8]) -> String {
     // Every letter is equally likely, because the length of the alphabet divides 256.
     let letter = |byte: &u8| alphabet.get(usize::from(*byte) % alphabet.len()).copied();
     bytes.iter().filter_map(letter).map(char::from).collect()
-}
-
-/// Describes each node that may not support identities, and what the operator should do about it.
-fn nodes_without_identity_support(
-    state: &GlobalState,
-    own: NodeId,
-    protocol: impl Fn(NodeId) -> Option<u32>,
-) -> Vec<String> {
-    let others = state.nodes().iter().filter(|(id, node)| **id != own && !node.state.is_removed());
-    let unsupported = others.filter_map(|(id, node)| match protocol(*id) {
-        Some(version) if version >= IDENTITIES => None,
-        Some(_) => {
-            Some(format!("node {} of {} runs an older release: upgrade it", id.0, node.region))
-        }
-        None => Some(format!("node {} of {} is not connected: start it", id.0, node.region)),
-    });
-    unsupported.collect()
 }
 
 /// Validates the parts of a change that the state machine does not check.
@@ -216,7 +195,6 @@ impl Authentication {
             }
             IdentityCall::Change(change) => {
                 validate(&change).map_err(AdminError::Invalid)?;
-                self.check_level(&change)?;
                 self.check_first_change(&change)?;
                 self.create_identity_key().await?;
                 let response = change_response(&change);
@@ -234,8 +212,6 @@ impl Authentication {
 
     /// Replaces an identity key that no node can decrypt.
     async fn reset_keys(&self) -> Result<KeysReset, AdminError> {
-        let allowed = self.context.feature_level().require(Feature::IdentityReset);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         let state = self.context.control.global_state();
         let identities = state.identities();
         let Some(from) = identities.identity_key() else {
@@ -256,19 +232,7 @@ impl Authentication {
         })
     }
 
-    /// Refuses a policy that the feature level does not allow yet.
-    fn check_level(&self, change: &Change) -> Result<(), AdminError> {
-        if let Change::PutPolicy { name, document, .. } = change
-            && let Ok(policy) = Policy::of_identity(document)
-            && let Err(error) = policy_level::check(&policy, self.context.feature_level())
-        {
-            return Err(AdminError::Refused(format!("the policy {name}: {error}")));
-        }
-        Ok(())
-    }
-
-    /// Checks that a change can be the cluster's first change of identities. After that change, no node can be
-    /// downgraded to a release without identities.
+    /// Checks that a change can be the cluster's first change of identities, so that a refused one creates no identity key.
     fn check_first_change(&self, change: &Change) -> Result<(), AdminError> {
         let state = self.context.control.global_state();
         if !state.identities().is_unused() {
@@ -288,16 +252,6 @@ impl Authentication {
         let state = self.context.control.global_state();
         if !state.identities().is_unused() {
             return Ok(());
-        }
-        let unsupported = nodes_without_identity_support(&state, self.context.id(), |node| {
-            self.context.peers.protocol(node)
-        });
-        if !unsupported.is_empty() {
-            return Err(AdminError::Refused(format!(
-                "the first identity needs every node of the cluster, with a release that supports \
-                 identities; {}",
-                unsupported.join("; ")
-            )));
         }
         let identity_key = self.keys.wrap(&IdentityKey::random());
         let begin = Command::ChangeIdentities(Change::Begin { identity_key });
@@ -367,37 +321,6 @@ impl Authentication {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use meridian_base::LogIndex;
-    use meridian_control::NodeAddresses;
-
-    #[test]
-    fn older_and_silent_nodes_are_named() {
-        let mut state = GlobalState::new();
-        let regions = vec!["eu".to_owned()];
-        let init = Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 };
-        let node = |id| Command::UpsertNode {
-            node: NodeId(id),
-            region: "eu".to_owned(),
-            zone: "a".to_owned(),
-            addresses: NodeAddresses { peer: "p".into(), client: "c".into(), admin: "m".into() },
-        };
-        let remove = Command::RemoveNode { node: NodeId(5), replaced_by: None };
-        let commands = [init].into_iter().chain((1..=5).map(node)).chain([remove]);
-        for (index, command) in (1..).zip(commands) {
-            state.apply(LogIndex(index), &command).unwrap();
-        }
-        let protocol = |node: NodeId| match node.0 {
-            2 => Some(IDENTITIES),
-            3 => Some(1),
-            _ => None,
-        };
-        let named = nodes_without_identity_support(&state, NodeId(1), protocol);
-        let expected = [
-            "node 3 of eu runs an older release: upgrade it",
-            "node 4 of eu is not connected: start it",
-        ];
-        assert_eq!(named, expected);
-    }
 
     #[test]
     fn names_and_documents_are_checked() {

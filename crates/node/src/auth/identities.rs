@@ -58,14 +58,13 @@ pub struct Authentication {
     /// The access keys that are stored in the cluster.
     pub keys: KnownKeys,
     pub(crate) file_keys: FileKeys,
-    pub(crate) require_admin_nonces: Option<bool>,
+    pub(crate) require_admin_nonces: bool,
 }
 
 impl Authentication {
     /// Whether a signed admin call without TLS needs a nonce.
     pub fn requires_nonces(&self) -> bool {
         self.require_admin_nonces
-            .unwrap_or_else(|| self.context.control.global_state().has_safe_defaults())
     }
 
     /// Whether the admin listener may accept a call that an eavesdropper could replay.

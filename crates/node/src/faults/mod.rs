@@ -5,7 +5,6 @@ mod network;
 
 use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{Fault, FaultKind, Location, Member};
-use meridian_control::feature_level::Feature;
 use meridian_monitors::clocks::ClockHold;
 use meridian_replica::context::NodeContext;
 use meridian_replica::options::DataDir;
@@ -69,8 +68,6 @@ impl Faults {
     }
 
     fn check_link(&self, peer_region: &str) -> Result<(), AdminError> {
-        let allowed = self.context.feature_level().require(Feature::LinkFaults);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
         if !self.members().iter().any(|member| member.location.region == peer_region) {
             return Err(AdminError::Invalid(format!("the cluster has no region {peer_region}")));
         }

@@ -11,15 +11,11 @@
 
 use super::index_client::IndexClient;
 use super::runs::{Run, pages_per_run};
-use futures_util::future::try_join_all;
 use meridian_backup::restore::rate_limit::RateLimit;
-use meridian_base::{PartitionId, Position};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::Command;
 use meridian_model::GlobalIndex;
-use meridian_partition::{IndexBatch, IndexEntry, PartitionSpec, entry_of_stored, layout};
+use meridian_partition::{IndexEntry, PartitionSpec, entry_of_stored, layout};
 use meridian_replica::admission::Chunk;
-use meridian_replica::messages::items::ItemRequest;
 use meridian_runtime as rt;
 use meridian_storage::{Control, Range, View};
 use std::ops::Bound;
@@ -27,8 +23,6 @@ use std::sync::Arc;
 
 /// The largest page of a backfill.
 pub const PAGE: Chunk = Chunk { items: 512, bytes: 512 * 1024 };
-/// The number of index partitions that one permit notifies of the end of a backfill.
-const NOTIFICATIONS_MAX: usize = 64;
 
 /// The progress of a backfill, which outlasts a failed attempt.
 #[derive(Default)]
@@ -40,19 +34,15 @@ pub enum Backfill {
         /// The engine key after which the next run starts.
         after: Option<Vec<u8>>,
     },
-    /// Below `Feature::SourcePositions`, these index partitions have yet to learn that the copy is complete. A node of
-    /// release 0.5.0 would otherwise accept a late page after the table has split.
-    Notifying(Vec<PartitionId>),
     Copied,
 }
 
 impl Backfill {
-    /// Continues the backfill, and reports its end to the region group. `cursor` is that of the index's consumer.
+    /// Continues the backfill, and reports its end to the region group.
     pub async fn resume(
         &mut self,
         client: &IndexClient,
         restore_limit: Option<&Arc<RateLimit>>,
-        cursor: Position,
     ) -> Result<(), String> {
         loop {
             match self {
@@ -61,10 +51,6 @@ impl Backfill {
                     *self = Backfill::Copying { view, after: None };
                 }
                 Backfill::Copying { .. } => self.copy_next_run(client, restore_limit).await?,
-                Backfill::Notifying(remaining) => {
-                    notify(client, remaining, cursor).await?;
-                    *self = Backfill::Copied;
-                }
                 Backfill::Copied => return report(client).await,
             }
         }
@@ -83,18 +69,9 @@ impl Backfill {
         send_run(client, Run::new(entries), restore_limit).await?;
         match self {
             Backfill::Copying { after, .. } if next.is_some() => *after = next,
-            _ => *self = Backfill::after_last_page(client)?,
+            _ => *self = Backfill::Copied,
         }
         Ok(())
-    }
-
-    fn after_last_page(client: &IndexClient) -> Result<Backfill, String> {
-        if client.node.feature_level().allows(Feature::SourcePositions) {
-            return Ok(Backfill::Copied);
-        }
-        let catalog = client.node.catalog();
-        let index = catalog.table_by_id(client.id).ok_or("the index has no partitions yet")?;
-        Ok(Backfill::Notifying(index.partitions.clone()))
     }
 }
 
@@ -149,28 +126,6 @@ fn is_being_loaded(client: &IndexClient) -> bool {
     let state = client.node.control.region_state();
     let table = state.table_by_id(client.hosted.spec.table);
     table.is_some_and(|table| table.is_bulk_loaded() && table.is_being_restored())
-}
-
-/// Gives index partitions a position for this source, and removes those that have one from `remaining`.
-async fn notify(
-    client: &IndexClient,
-    remaining: &mut Vec<PartitionId>,
-    upto: Position,
-) -> Result<(), String> {
-    let source = client.hosted.spec.partition;
-    let batch = IndexBatch { source, upto, is_backfill: false, entries: Vec::new() };
-    let request = ItemRequest::IndexBatch(batch);
-    while !remaining.is_empty() {
-        let _permit = client.hosted.admission.admit_background(client.hosted.spec.table).await;
-        let kept = remaining.len().saturating_sub(NOTIFICATIONS_MAX);
-        let mut sent = Vec::new();
-        for partition in remaining.iter().skip(kept) {
-            sent.push(client.node.items.send_to_partition(client.id, *partition, &request));
-        }
-        try_join_all(sent).await.map_err(|error| error.to_string())?;
-        remaining.truncate(kept);
-    }
-    Ok(())
 }
 
 async fn report(client: &IndexClient) -> Result<(), String> {

@@ -106,7 +106,7 @@ impl Indexing {
 
 #[async_trait]
 impl LeaderTask for Indexing {
-    /// Indexes are regional. A feature level that is too low only makes a backfill notify each index partition of its end.
+    /// Indexes are regional.
     fn needs_global_state(&self) -> bool {
         false
     }

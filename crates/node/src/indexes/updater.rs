@@ -69,7 +69,7 @@ impl IndexUpdater {
                 return self.follow(hosted.replica.end(), lag_after).await
             );
         } else {
-            backfill.resume(&self.client, self.restore_limit.as_ref(), cursor).await?;
+            backfill.resume(&self.client, self.restore_limit.as_ref()).await?;
         }
         self.follow(cursor, lag_after).await
     }

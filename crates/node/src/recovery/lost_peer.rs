@@ -13,9 +13,8 @@
 //! Tested by `cluster_tests/recovery/offline.rs`.
 
 use crate::recovery::offline::StoppedNode;
-use crate::startup::stores;
+use crate::startup::{legacy, stores};
 use meridian_base::{GroupId, NodeId, PartitionId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_partition::{Header, layout};
@@ -60,7 +59,8 @@ impl StoppedNode {
         let StoppedNode { options, identity, volume, lock, .. } = self;
         drop(lock);
         let (mut log, found) = stores::read_log(&options, &volume, false).map_err(error_text)?;
-        let engine = volume.open_engine(options.engine, &stores::engine_options(&options, false));
+        legacy::convert_stopped(&options).map_err(error_text)?;
+        let engine = volume.open_engine(options.engine, &stores::engine_options(&options));
         let engine = engine.map_err(error_text)?;
         let reader = log.reader();
         let empty = RecoveredGroup::default();
@@ -149,11 +149,6 @@ impl StoppedNode {
         let member = self.identity.members().remove(&peer.0);
         if peer == own || member.is_none_or(|member| member.region != *region) {
             return Err(format!("node {peer} is not another node of region {region}"));
-        }
-        if !self.identity.feature_level().allows(Feature::AutoJoin) {
-            return Err(
-                "the lost node cannot be fenced below feature level 2: rebuild the region".into()
-            );
         }
         if self.identity.log_loss_id().is_some() || self.starts.rollback_evidence().is_some() {
             return Err(incomplete_log_error(own));

@@ -8,6 +8,7 @@
 //! Tested by `cluster_tests/recovery/offline.rs`.
 
 use crate::encryption::data_keys::NodeKeys;
+use crate::startup::legacy::check_upgrade;
 use crate::startup::options::NodeOptions;
 use crate::startup::stores;
 use meridian_membership::recovery::start_counter::StartCounter;
@@ -28,7 +29,8 @@ pub struct StoppedNode {
 
 impl StoppedNode {
     pub fn open(options: NodeOptions) -> Result<StoppedNode, String> {
-        let NodeOptions { mut options, master_key, named_keys, .. } = options;
+        let NodeOptions { mut options, master_key, named_keys, upgrade_without_rollback, .. } =
+            options;
         let DataDir::Path(dir) = options.data.clone() else {
             return Err("the node stores its data in memory, so there is nothing to recover".into());
         };
@@ -37,6 +39,8 @@ impl StoppedNode {
         if !IdentityFile::exists(&dir).map_err(|e| e.to_string())? {
             return Err(no_member());
         }
+        check_upgrade(&dir, options.node, &options.region, upgrade_without_rollback)
+            .map_err(|e| e.to_string())?;
         let lock = RealDisk::open(&Store::Log.dir(&dir));
         let lock =
             lock.map_err(|e| format!("{e}; stop the node, and run this command as its user"))?;

@@ -48,17 +48,45 @@ use meridian_replica::tasks::{notifications, region_tasks};
 use meridian_replica::vectors::builder;
 use std::sync::Arc;
 
-/// Starts the tasks that do not belong to the startup sequence.
+/// Starts the tasks that do not belong to the startup sequence. Most of them wait while the node's gate is closed.
 pub fn start(node: &Arc<Node>) {
     start_membership(node);
+    start_control_support(node);
+    if !node.membership.gate.is_closed() {
+        return start_behind_gate(node);
+    }
+    node.context.spawn_critical("feature level", node, |node, _| async move {
+        if node.context.until_stopped(node.membership.gate.pass()).await.is_some() {
+            start_behind_gate(&node);
+        }
+    });
+}
+
+/// Starts what the control groups and the admin API need, besides membership.
+fn start_control_support(node: &Node) {
+    let context = &node.context;
+    let hold = node.faults.clock_hold.clone();
+    context.spawn_critical("admission", context, |node, _| async move {
+        node.until_stopped(node.hosting.admission.run()).await;
+    });
+    context.spawn_restartable("disk space", context, disk_watch::watch);
+    // A removed node never passes the gate, and learns of its removal only from this task.
+    context.spawn_restartable("replica health", context, |node, _| health_watch::watch(node));
+    context.spawn_restartable("performance", context, |node, _| performance::watch(node));
+    context.spawn_restartable("clocks", context, move |node, _| clocks::watch(node, hold.clone()));
+    context.spawn_restartable("identities", &node.identities, |node, _| identities::follow(node));
+}
+
+fn start_behind_gate(node: &Arc<Node>) {
     start_replicas(node);
     start_monitors(node);
     start_region_tasks(node);
     let context = &node.context;
     let archive = &node.archive;
     let keys = &node.identities;
+    context.spawn_restartable("operations", &node.regions, |node, _| operations::run(node));
+    context.spawn_restartable("global planner", context, passes::run_global);
     context.spawn_restartable("encryption", &node.replicas, |node, _| rewrite::watch(node));
-    context.spawn_restartable("identities", keys, |node, _| identities::follow(node));
     context.spawn_restartable("identity upkeep", keys, |node, _| identities::maintain(node));
     context.spawn_restartable("trigger metrics", context, |node, _| {
         meridian_delivery::progress::export_lag_metrics(node)
@@ -91,16 +119,11 @@ fn start_membership(node: &Node) {
     node.context
         .spawn_restartable("start report", guard, |node, _| rollback::report_periodically(node));
     node.context.spawn_restartable("finalization", &node.upgrade, |node, _| upgrade::resume(node));
-    node.context.spawn_restartable("operations", &node.regions, |node, _| operations::run(node));
-    node.context.spawn_restartable("global planner", &node.context, passes::run_global);
 }
 
 fn start_replicas(node: &Node) {
     let context = &node.context;
     let replicas = &node.replicas;
-    context.spawn_critical("admission", context, |node, _| async move {
-        node.until_stopped(node.hosting.admission.run()).await;
-    });
     context.spawn_critical("state changes", context, |node, _| notifications::follow(node));
     context.spawn_critical("replicas", replicas, partitions::reconcile);
     context.spawn_critical("split children", replicas, |node, _| children::open_pending(node));
@@ -116,13 +139,8 @@ fn start_replicas(node: &Node) {
 
 fn start_monitors(node: &Node) {
     let context = &node.context;
-    let hold = node.faults.clock_hold.clone();
-    context.spawn_restartable("disk space", context, disk_watch::watch);
-    context.spawn_restartable("performance", context, |node, _| performance::watch(node));
     context.spawn_restartable("eviction", context, |node, _| eviction::watch(node));
-    context.spawn_restartable("replica health", context, |node, _| health_watch::watch(node));
     context.spawn_restartable("hot partitions", context, |node, _| hot_partitions::watch(node));
-    context.spawn_restartable("clocks", context, move |node, _| clocks::watch(node, hold.clone()));
 }
 
 fn start_region_tasks(node: &Arc<Node>) {

@@ -3,8 +3,8 @@
 
 mod background_tasks;
 mod catch_up;
-mod conversion;
 mod leader_tasks;
+pub mod legacy;
 pub mod options;
 pub mod readiness;
 mod start;

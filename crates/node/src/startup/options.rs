@@ -35,8 +35,10 @@ pub struct NodeOptions {
     pub named_keys: BTreeMap<String, MasterKey>,
     pub file_keys: FileKeys,
     pub clients: ClientService,
-    /// Whether a signed admin call without TLS needs a nonce. None for the default of the cluster.
-    pub require_admin_nonces: Option<bool>,
-    /// Whether a `KMSMasterKeyId` that would have no effect is refused. None for the default of the cluster.
-    pub require_named_keys: Option<bool>,
+    /// Whether a signed admin call without TLS needs a nonce.
+    pub require_admin_nonces: bool,
+    /// Whether a `KMSMasterKeyId` that would have no effect is refused.
+    pub require_named_keys: bool,
+    /// Whether the node may open, and irreversibly upgrade, a data directory that was not finalized with 0.6.0 or later.
+    pub upgrade_without_rollback: bool,
 }

@@ -70,6 +70,9 @@ impl Readiness {
         if let Some(reason) = self.membership.exclusion_reason() {
             return Err(reason);
         }
+        if let Some(reason) = self.membership.gate.waiting_reason() {
+            return Err(reason);
+        }
         if self.context.identity_file.cluster().is_none() {
             return Err(self.membership.not_joined_reason().unwrap_or_default());
         }

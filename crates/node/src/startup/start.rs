@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - Nothing is served before the log is recovered and the engine is open.
-//! - Nothing is written before the master key has been verified.
+//! - Nothing is written before the master key has been verified, or without the consent that an old directory needs.
 //! - A stopping node first transfers its leaderships.
 
 use crate::auth::identities::Authentication;
@@ -21,18 +21,18 @@ use crate::startup::options::NodeOptions;
 use crate::startup::readiness::Readiness;
 use crate::startup::start_error::StartError;
 use crate::startup::stores::Stores;
-use crate::startup::{background_tasks, catch_up, conversion, stores};
+use crate::startup::{background_tasks, catch_up, legacy, stores};
 use meridian_backup::archive::Archive;
 use meridian_backup::plans::state::Plans;
 use meridian_backup::restore::restores::Restores;
 use meridian_base::{Clock, GroupId, boxed};
 use meridian_comparison::state::Comparator;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::RegionState;
 use meridian_delivery::destination::Delivery;
 use meridian_membership::bootstrap::record;
 use meridian_membership::control_groups::open::{ControlGroups, OpenError, rebuild_control};
+use meridian_membership::legacy::{check_consent, restrict_peers};
 use meridian_membership::nodes::membership::Membership;
 use meridian_membership::protocols::refuse_older_peers;
 use meridian_membership::recovery::evidence::HandshakeCheck;
@@ -110,6 +110,7 @@ impl Node {
             named_keys,
             require_admin_nonces,
             require_named_keys,
+            upgrade_without_rollback,
         } = options;
         let key_names = named_keys.keys().cloned().collect();
         stores::check_access(&options)?;
@@ -118,6 +119,7 @@ impl Node {
         let clock = Arc::new(NodeClock::new(Arc::clone(&options.clock)));
         options.clock = Arc::clone(&clock) as Arc<dyn Clock>;
         let identity_file = IdentityFile::open(&options.data, options.node, &options.region)?;
+        check_consent(&identity_file, upgrade_without_rollback)?;
         let identity_file = Arc::new(identity_file);
         options.cipher = keys.open(&identity_file)?;
         let starts = Arc::new(StartCounter::open(&options.data).map_err(StartError::File)?);
@@ -125,6 +127,7 @@ impl Node {
         let check = HandshakeCheck { identity: identity_file.clone(), starts: starts.clone() };
         identity.set_starts(Arc::new(check));
         refuse_older_peers(&identity, &identity_file);
+        restrict_peers(&identity, &identity_file);
         incarnations::load(&identity, &identity_file);
         identity.check_incarnation()?;
         let config = PeerConfig {
@@ -153,9 +156,8 @@ impl Node {
             log = stores::discard_log(&options, &identity_file, log, reason)?;
         }
         findings.count_start(&options, &identity_file, &peers, &starts).await;
-        let has_peers = stores::has_region_peers(&options, &identity_file);
         let listener = match listener {
-            Listener::Tcp(tcp) => conversion::run(&options, has_peers, tcp, &config).await?.into(),
+            Listener::Tcp(tcp) => legacy::convert(&options, tcp, &config).await?.into(),
             simulated @ Listener::Simulated(_) => simulated,
         };
         let Stores { log, engine } = stores::open(&options, &identity_file, log)?;
@@ -201,9 +203,7 @@ impl Node {
         ));
         let is_enabled = options.read_leases;
         let global_states = control.watch_global();
-        let uses_leases = move || {
-            is_enabled && global_states.borrow().feature_level().allows(Feature::ReadLeases)
-        };
+        let uses_leases = move || is_enabled && global_states.borrow().is_supported();
         let context = Arc::new(NodeContext {
             has_archive: archive.is_some(),
             liveness_round: Default::default(),
@@ -322,6 +322,7 @@ impl Node {
         } else {
             self.membership.groups.open_control_groups().await?;
         }
+        self.membership.gate.close_if_state_is_old();
         catch_up::start(&self.identities, loss.is_some());
         self.context.spawn_critical("control rebuild", &self.membership.groups, rebuild_control);
         background_tasks::start(self);

@@ -2,6 +2,7 @@
 
 use crate::encryption::data_keys::KeysError;
 use meridian_membership::control_groups::open::OpenError;
+use meridian_membership::legacy::ConsentRequired;
 use meridian_membership::recovery::rollback::CheckError;
 use meridian_replica::identity::IdentityError;
 use meridian_storage::StorageError;
@@ -13,6 +14,9 @@ pub enum StartError {
     /// The data directory belongs to another node, or cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The data directory needs an upgrade that cannot be undone. Nothing was changed.
+    #[error(transparent)]
+    ConsentRequired(#[from] ConsentRequired),
     /// The data cannot be decrypted.
     #[error(transparent)]
     Keys(#[from] KeysError),

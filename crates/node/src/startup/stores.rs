@@ -145,13 +145,11 @@ pub fn has_region_peers(options: &Options, identity: &IdentityFile) -> bool {
     members.iter().any(|(id, member)| *id != options.node.0 && member.region == options.region)
 }
 
-/// Returns the engine's options. `has_peers` is true if other nodes hold copies of the data.
-pub fn engine_options(options: &Options, has_peers: bool) -> EngineOptions {
+pub fn engine_options(options: &Options) -> EngineOptions {
     EngineOptions {
         memory_bytes: options.engine_memory_bytes,
         cache_bytes: options.engine_cache_bytes,
         open_files: Budget::current().table_files,
-        has_peers,
         now: || STARTED.get_or_init(rt::now).elapsed(),
         cipher: options.cipher.clone(),
     }
@@ -165,8 +163,7 @@ fn open_or_replace_engine(
     identity: &IdentityFile,
     volume: &dyn Volume,
 ) -> Result<Arc<dyn Engine>, StorageError> {
-    let has_peers = has_region_peers(options, identity);
-    let engine_options = engine_options(options, has_peers);
+    let engine_options = engine_options(options);
     let open = || volume.open_engine(options.engine, &engine_options);
     match open() {
         Err(error @ StorageError::Corrupt { .. }) => {
@@ -174,7 +171,7 @@ fn open_or_replace_engine(
                 volume.quarantine(Store::Engine, options.clock.now_ms())?.unwrap_or_default();
             tracing::warn!(%error, aside = %quarantined.display(),
                 "the engine is damaged: it is quarantined and every replica is rebuilt");
-            if !has_peers {
+            if !has_region_peers(options, identity) {
                 tracing::error!(aside = %quarantined.display(),
                     "keep the quarantined engine: the region has no other node, so it may be the only copy of \
                      the data; see docs/operations/damaged-data.md");

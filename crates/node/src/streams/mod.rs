@@ -10,7 +10,6 @@ use meridian_api::backend::BackendError;
 use meridian_api::streams::{StreamChange, StreamPage, StreamRead};
 use meridian_base::limits::is_long_work;
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, Rollover};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::item_error;
@@ -44,11 +43,11 @@ impl RegionTask for EnableRollover {
     }
 }
 
-/// Enables shard rollover in the region, once the feature level allows it. The region's leader calls this every
+/// Enables shard rollover in the region. The region's leader calls this every
 /// second. A request that enables a stream also calls it, so that it need not wait for the leader.
 pub async fn enable_rollover(node: &NodeContext) {
     if node.control.region_state().has_shard_rollover()
-        || !node.feature_level().allows(Feature::ShardRollover)
+        || !node.control.global_state().is_supported()
         || node.clock.is_wrong()
     {
         return;

@@ -6,7 +6,6 @@ mod backups;
 mod damaged;
 mod golden;
 mod index_reads;
-mod job_levels;
 mod jobs;
 mod legacy;
 mod memory;

@@ -1,9 +1,8 @@
 //! ProbeTable: what it commits, what it leaves alone, and who may call it.
 
-use crate::api_tests::{REGIONS, Served, ask, make_table, told};
-use crate::cluster_tests::harness::testing::{Cluster, eventually};
+use crate::api_tests::{Served, ask, make_table, told};
+use crate::cluster_tests::harness::testing::eventually;
 use meridian_base::{GroupId, Position};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_wire::ApiError;
 use meridian_wire::Operation::ProbeTable;
 
@@ -41,17 +40,5 @@ async fn a_probe_commits_an_entry_in_each_partition_and_is_no_write() {
     assert!(matches!(missing, Err(ApiError::ResourceNotFound(_))), "{missing:?}");
     let excessive = ask(&served, ProbeTable, r#"{"TableName":"table","Limit":17}"#).await;
     assert!(matches!(excessive, Err(ApiError::Validation(_))), "{excessive:?}");
-    served.cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_probe_is_refused_before_finalizing() {
-    let cluster =
-        Cluster::start_at(FeatureLevel(3), 1, |it| it.options.region = REGIONS[0].to_owned());
-    let served = Served { cluster: cluster.await };
-    make_table(&served, "table").await;
-    let error = ask(&served, ProbeTable, r#"{"TableName":"table"}"#).await.unwrap_err();
-    let message = error.message().unwrap();
-    assert!(message.starts_with("probing a table requires feature level 4"), "{message}");
     served.cluster.stop().await;
 }

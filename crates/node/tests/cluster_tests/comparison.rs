@@ -15,7 +15,6 @@ use meridian_admin::types::{Comparisons, ComparisonsStarted, ReplaceReplicaReque
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{NodeId, PartitionId, TableId};
 use meridian_comparison::reports;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
 use meridian_node::Node;
 use meridian_node::admin::inspect::status;
@@ -212,7 +211,7 @@ async fn a_difference_is_shown_while_its_coordinator_is_down_and_after_a_split()
     split_all(node, "t").await;
     let found = (partition_of(node, "lost").0, vec![other]);
     eventually("the child with the item differs", async || {
-        minorities(&reports::show(&node.comparator, false).await.unwrap()).contains(&found)
+        minorities(&reports::show(&node.comparator, false).await).contains(&found)
     })
     .await;
     region.stop().await;
@@ -406,15 +405,6 @@ async fn writes_splits_and_leader_changes_cause_no_report() {
     })
     .await;
     assert_eq!(results(near).await.regions[0].completed, 8, "four partitions, in both scopes");
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn comparisons_require_a_finalized_upgrade() {
-    let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
-    let started =
-        cluster.node(1).call(AdminCall::StartComparisons { table: None, run: None }).await;
-    assert!(matches!(started, Err(AdminError::Refused(_))), "{started:?}");
     cluster.stop().await;
 }
 

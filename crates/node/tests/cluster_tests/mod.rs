@@ -6,6 +6,7 @@ mod comparison;
 mod delivery;
 mod faults;
 pub(crate) mod harness;
+mod legacy;
 mod membership;
 mod recovery;
 mod regions;

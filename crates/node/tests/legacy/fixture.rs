@@ -14,6 +14,7 @@ use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
 use meridian_backup::buckets::open_folder;
 use meridian_base::Clock;
+use meridian_control::feature_level::FeatureLevel;
 use meridian_node::{Node, NodeOptions};
 use meridian_replica::options::DataDir;
 use meridian_runtime as rt;
@@ -67,6 +68,34 @@ impl Fixture {
         Fixture { manifest, nodes: BTreeMap::new(), seeds: Vec::new(), clock, folder }
     }
 
+    /// The level at which the cluster was killed.
+    pub fn stored_level(&self) -> FeatureLevel {
+        FeatureLevel(u32::try_from(self.manifest["feature_level"].as_u64().unwrap()).unwrap())
+    }
+
+    pub fn needs_consent(&self) -> bool {
+        self.stored_level() < FeatureLevel::FLOOR
+    }
+
+    /// Every file with its contents, and every directory.
+    pub fn files(&self) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+        let mut files = BTreeMap::new();
+        let mut folders = vec![self.folder.path().to_owned()];
+        while let Some(folder) = folders.pop() {
+            for entry in std::fs::read_dir(folder).unwrap() {
+                let path = entry.unwrap().path();
+                if path.is_dir() {
+                    folders.push(path.clone());
+                    files.insert(path, None);
+                } else {
+                    let contents = std::fs::read(&path).unwrap();
+                    files.insert(path, Some(contents));
+                }
+            }
+        }
+        files
+    }
+
     pub fn ids(&self) -> Vec<u64> {
         list(&self.manifest["nodes"]).iter().map(|node| node["id"].as_u64().unwrap()).collect()
     }
@@ -87,12 +116,13 @@ impl Fixture {
         self.folder.path().join(format!("data-{id}"))
     }
 
-    /// The settings with which the node ran, as far as they concern its data.
+    /// The settings with which the node ran, as far as they concern its data, and the consent if it needs that.
     pub fn options(&self, id: u64, peer: String) -> NodeOptions {
         let folder = self.folder.path();
         let is_dev = self.manifest["is_dev"] == true;
         let listed = list(&self.manifest["nodes"]).iter().find(|node| node["id"] == id).unwrap();
         let mut node = options(id, peer);
+        node.upgrade_without_rollback = self.needs_consent();
         node.options.region = listed["region"].as_str().unwrap().to_owned();
         node.options.zone = if is_dev { "a".to_owned() } else { format!("z{id}") };
         node.options.alone = is_dev;

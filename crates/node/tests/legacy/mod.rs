@@ -8,11 +8,13 @@ mod contents;
 mod fixture;
 mod restores;
 
-use crate::cluster_tests::harness::testing::{answered, eventually};
+use crate::cluster_tests::harness::testing::{answered, eventually, listen};
 use contents::retry;
 use fixture::{Fixture, list};
 use meridian_admin::backend::{AdminBackend, AdminCall};
+use meridian_base::NodeId;
 use meridian_control::feature_level::FeatureLevel;
+use meridian_node::{Node, StoppedNode};
 
 /// What the operator does about the member that died before the others were killed.
 #[derive(Clone, Copy)]
@@ -30,13 +32,36 @@ async fn await_level(fixture: &Fixture, level: FeatureLevel) {
     }
 }
 
+/// Checks that no node starts without consent, and that the attempts change nothing.
+async fn check_refusal(fixture: &Fixture) {
+    let before = fixture.files();
+    for id in fixture.ids() {
+        let (listener, peer) = listen().await;
+        let mut options = fixture.options(id, peer);
+        options.upgrade_without_rollback = false;
+        let Err(error) = Node::start(options, listener).await else {
+            panic!("node {id} started without consent");
+        };
+        assert!(error.to_string().contains("upgrade_without_rollback"), "{error}");
+    }
+    let after = fixture.files();
+    for path in before.keys().chain(after.keys()) {
+        assert!(before.get(path) == after.get(path), "{} has changed", path.display());
+    }
+}
+
+fn keeps_old_backups(node: &Node) -> bool {
+    node.context.control.global_state().keeps_old_backups()
+}
+
+/// Finalizes the upgrade, and releases the hold on old backups.
 async fn finalize(fixture: &Fixture) {
     answered(async || fixture.home().call(AdminCall::FinalizeUpgrade).await).await;
     await_level(fixture, FeatureLevel::LATEST).await;
-}
-
-fn stored_level(fixture: &Fixture) -> FeatureLevel {
-    FeatureLevel(u32::try_from(fixture.manifest["feature_level"].as_u64().unwrap()).unwrap())
+    answered(async || fixture.home().upgrade.release_old_backups().await).await;
+    for node in fixture.nodes.values() {
+        eventually("the hold is released", async || !keeps_old_backups(node)).await;
+    }
 }
 
 /// Repeats the interrupted failback, unless it has resumed and completed by itself.
@@ -74,8 +99,13 @@ async fn opens_whole(name: &str, dead_member: DeadMember) {
     let dead = fixture.manifest["dead_node"].as_u64();
     let mut survivors = fixture.ids();
     survivors.retain(|id| Some(*id) != dead);
+    let mut level = fixture.stored_level();
+    if fixture.needs_consent() {
+        check_refusal(&fixture).await;
+        level = FeatureLevel::LATEST;
+    }
     fixture.start(&survivors).await;
-    await_level(&fixture, stored_level(&fixture)).await;
+    await_level(&fixture, level).await;
     contents::check_global_record(&fixture).await;
     contents::check_regional_tables(&fixture).await;
 
@@ -88,10 +118,26 @@ async fn opens_whole(name: &str, dead_member: DeadMember) {
             }
         }
     }
-    // Finalizing lets these expire.
+    complete_failback(&fixture).await;
+    check_everything(&fixture).await;
+
+    // These come last, so that the plan has had time to delete them if it ignored the hold.
+    assert_eq!(keeps_old_backups(fixture.home()), fixture.needs_consent());
     restores::check_backups(&fixture, "held_backups").await;
     finalize(&fixture).await;
-    complete_failback(&fixture).await;
+    restores::await_expiry_of_held_backups(&fixture).await;
+    fixture.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_survivor_of_two_nodes_of_0_2_0_opens_whole() {
+    let mut fixture = Fixture::unpack("pair-0.2.0");
+    std::fs::remove_dir_all(fixture.data(2)).unwrap();
+    let survivor = StoppedNode::open(fixture.options(1, String::new())).unwrap();
+    let takeover = survivor.declare_lost_peer(NodeId(2)).unwrap();
+    assert!(takeover.blocked.is_empty(), "{takeover:?}");
+    fixture.start(&[1]).await;
+    await_level(&fixture, FeatureLevel::LATEST).await;
     check_everything(&fixture).await;
     fixture.stop().await;
 }

@@ -2,11 +2,12 @@
 
 use super::contents::{check_table, request, retry};
 use super::fixture::{Fixture, VAULT, list};
+use crate::cluster_tests::harness::accounts::send_to;
 use crate::cluster_tests::harness::testing::{change, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall, ArchivedSource, RestoreKind};
 use meridian_api::backend::Backend;
 use meridian_node::Node;
-use meridian_wire::Operation;
+use meridian_wire::{ApiError, Operation};
 use serde_json::{Value, json};
 
 const UNFINISHED: &str = "unfinished";
@@ -36,6 +37,18 @@ async fn restore_backup(node: &Node, backup: &Value, table: &str) {
 pub async fn check_backups(fixture: &Fixture, kind: &str) {
     for (number, backup) in list(&fixture.manifest[kind]).iter().enumerate() {
         restore_backup(fixture.home(), backup, &format!("{kind}-{number}")).await;
+    }
+}
+
+/// Waits until the plan has deleted the backups that only the hold kept.
+pub async fn await_expiry_of_held_backups(fixture: &Fixture) {
+    for backup in list(&fixture.manifest["held_backups"]) {
+        let describe = (Operation::DescribeBackup, json!({"BackupArn": backup["arn"]}));
+        retry(async || match send_to(fixture.home(), &describe).await {
+            Err(ApiError::BackupNotFound(_)) => Ok(()),
+            other => Err(format!("the backup has not expired: {other:?}")),
+        })
+        .await;
     }
 }
 

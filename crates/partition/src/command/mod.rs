@@ -69,7 +69,7 @@ pub enum Mutation {
     Conflict(ConflictRecord),
     /// Records the outcome of a stranded write.
     Stranded(StrandedRecord),
-    /// Records a write that the change log lacks. Requires feature level 4.
+    /// Records a write that the change log lacks.
     Missed(MissedWrite),
     /// Stores a replicated change whose version is ahead of the clock, to be merged later.
     Park(ParkedChange),
@@ -114,7 +114,7 @@ pub enum Mutation {
         token: String,
         key: Vec<u8>,
     },
-    /// Stores a source's position under its own key, and removes it from the marks. Requires feature level 5.
+    /// Stores a source's position under its own key, and removes it from the marks.
     SourcePosition {
         source: PartitionId,
         position: Position,
@@ -198,26 +198,23 @@ pub enum Note {
     DropTombstones {
         keys: Vec<Vec<u8>>,
     },
-    /// Raises one of [`crate::Marks::resend_limits`]. Requires feature level 2.
+    /// Raises one of [`crate::Marks::resend_limits`].
     ResendLimit(Announcement),
-    /// Replaces [`crate::Marks::generations`]. Requires feature level 3.
+    /// Replaces [`crate::Marks::generations`].
     Generations(crate::generations::Generations),
-    /// Requires feature level 3.
     Checkpoint(crate::checkpoint::CheckpointEntry),
-    /// Requires feature level 4.
     JobFence(meridian_base::JobToken),
-    /// Requires feature level 4.
     KeepTombstones(bool),
-    /// Sets [`crate::Marks::time_to_live`]. Requires feature level 5.
+    /// Sets [`crate::Marks::time_to_live`].
     TimeToLive(Option<crate::TimeToLive>),
-    /// Sets one of [`crate::Marks::acknowledged`]. Requires feature level 4.
+    /// Sets one of [`crate::Marks::acknowledged`].
     Acknowledged {
         region: u16,
         closed: Hlc,
     },
-    /// Replaces [`crate::Marks::placement`]. Requires feature level 5.
+    /// Replaces [`crate::Marks::placement`].
     Placement(crate::transact::Placement),
-    /// Drops the positions of an index partition's sources that have left the catalog. Only release 0.5.0 proposes it.
+    /// Drops the positions of an index partition's sources that have left the catalog. Only old logs contain it.
     RemoveSources {
         removed: Vec<PartitionId>,
         /// All partitions of the table in that catalog.

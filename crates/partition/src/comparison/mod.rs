@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A state hash does not depend on the sizes of its steps, and equals that of earlier releases.
+//! - A state hash does not depend on the sizes of its steps, and is the same in every release.
 //! - A marker changes nothing but the applied log index.
 //! - A repair never creates an item, so a delayed one cannot resurrect a deleted item.
 //!

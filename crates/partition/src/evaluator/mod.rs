@@ -129,9 +129,6 @@ pub struct Evaluator {
     /// The TTL attribute, if time to live is enabled.
     ttl: Option<String>,
     version_limit: Option<Hlc>,
-    reserves_versions: bool,
-    records_missed_writes: bool,
-    keys_source_positions: bool,
     step_bytes: usize,
     /// Whether this is a partition of a global index, whose batches are bounded by their senders.
     pub(crate) is_index: bool,
@@ -190,9 +187,6 @@ impl Evaluator {
             vectors: IndexedVectors::default(),
             ttl: None,
             version_limit: None,
-            reserves_versions: false,
-            records_missed_writes: false,
-            keys_source_positions: false,
             step_bytes: STEP_BYTES,
             is_index: false,
             spec,
@@ -241,16 +235,6 @@ impl Evaluator {
     /// Refuses writes whose versions would not be below `limit`, which enforces an RPO limit.
     pub fn set_version_limit(&mut self, limit: Option<Hlc>) {
         self.version_limit = limit;
-    }
-
-    /// Lets transactions on a global table reserve their versions at the prepare, which needs feature level 3.
-    pub fn set_reserves_versions(&mut self, reserves: bool) {
-        self.reserves_versions = reserves;
-    }
-
-    /// Lets an archived partition record the writes that its change log lacks, which needs feature level 4.
-    pub fn set_records_missed_writes(&mut self, records: bool) {
-        self.records_missed_writes = records;
     }
 
     /// Replaces [`STEP_BYTES`], so that the small items of a simulation reach it.

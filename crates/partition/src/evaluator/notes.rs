@@ -179,12 +179,10 @@ impl Evaluator {
     }
 
     /// Removes the tombstones that still have the given versions, so a key that was written since keeps its newer
-    /// state. Returns `None` if there are none. Without `stores_limits`, only this incarnation knows the new
-    /// [`crate::Marks::resend_limits`].
+    /// state. Returns `None` if there are none. Also raises [`crate::Marks::resend_limits`].
     pub fn drop_tombstones(
         &mut self,
         tombstones: &[(Vec<u8>, Version)],
-        stores_limits: bool,
     ) -> Result<Option<Sequence>, PartitionError> {
         let mut dropped = Vec::new();
         for (key, version) in tombstones {
@@ -207,11 +205,7 @@ impl Evaluator {
         };
         let limits: Vec<Announcement> = self.marks.received.values().filter_map(limit_of).collect();
         for limit in limits {
-            if stores_limits {
-                self.push_note(Note::ResendLimit(limit));
-            } else {
-                self.marks.raise_resend_limit(limit);
-            }
+            self.push_note(Note::ResendLimit(limit));
         }
         let keys: Vec<Vec<u8>> = dropped.into_iter().map(|(key, _)| key.clone()).collect();
         if keys.is_empty() {

@@ -195,7 +195,7 @@ impl Evaluator {
         let base = merged_causal_context(stored_input, change.merge_input());
         let stranded = is_stranded.then(|| stranded_outcome(merge_result));
         let mut sequence = None;
-        if self.records_missed_writes && self.marks.cursors.contains_key(&Consumer::Archive) {
+        if self.marks.cursors.contains_key(&Consumer::Archive) {
             for record in missed_writes(&change, stored.as_ref(), now_ms) {
                 let bytes = record.key.len();
                 sequence = Some(self.push(Mutation::Missed(record), bytes));

@@ -1,7 +1,7 @@
 //! The positions up to which an index partition has applied the changes of its sources, the partitions of its table.
 //!
-//! From feature level 5, each position has its own engine key, so the cost of a batch does not depend on the number of
-//! sources. Positions are in the marks below that level, and in a new child until its first batch.
+//! Each position has its own engine key, so the cost of a batch does not depend on the number of sources. Positions
+//! that are in the marks, as in a new child, move to their keys with the next batch.
 //!
 //! # Invariants
 //!
@@ -28,11 +28,6 @@ pub(super) struct Sources {
 }
 
 impl Evaluator {
-    /// Lets an index partition store each source's position under its own key, which needs feature level 5.
-    pub fn set_keys_source_positions(&mut self, keys: bool) {
-        self.keys_source_positions = keys;
-    }
-
     pub(super) fn load_sources(&self) -> Result<Sources, PartitionError> {
         let mut keyed = BTreeMap::new();
         let mut outcome = Ok(());
@@ -65,10 +60,6 @@ impl Evaluator {
         debug_assert!(previous < Some(position), "the position of a source did not advance");
         if previous.is_none() {
             self.sources.unchecked.push(source);
-        }
-        // An earlier leader may have learned of the feature level before this node.
-        if !self.keys_source_positions && self.sources.keyed.is_empty() {
-            return self.push_note(Note::Indexed { source, position });
         }
         for (source, position) in std::mem::take(&mut self.marks.source_positions) {
             self.push_source_position(source, position);

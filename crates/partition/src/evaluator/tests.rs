@@ -229,14 +229,14 @@ fn tombstones_are_dropped_only_while_they_are_the_ones_meant() {
     leader.write(&put(2, "again"));
     leader.write(&put(3, "again"));
     leader.write(&delete(3));
-    leader.evaluator.drop_tombstones(&stones, true).unwrap().unwrap();
+    leader.evaluator.drop_tombstones(&stones).unwrap().unwrap();
     leader.flush();
     assert_eq!(leader.get(2), Some(item(2, "again")));
     let view = leader.replica.engine().view().unwrap();
     let left = crate::read::digests(view.as_ref(), &spec_in(1), true, None, 10).unwrap();
     let left: Vec<_> = left.into_iter().map(|digest| digest.key).collect();
     assert_eq!(left, [1, 3].map(|n| key(n).encode().into_bytes()));
-    assert_eq!(leader.evaluator.drop_tombstones(&stones[3..], true).unwrap(), None);
+    assert_eq!(leader.evaluator.drop_tombstones(&stones[3..]).unwrap(), None);
 }
 
 #[test]

@@ -468,7 +468,7 @@ impl Evaluator {
             Err(cancellation) => return Ok(self.read_only_response(cancellation)),
         };
         let prepared_ms = self.assign_commit_ms(now_ms);
-        let is_reserving = self.reserves_versions && self.marks.is_global();
+        let is_reserving = self.marks.is_global();
         let mut done = Vec::with_capacity(evaluated.len());
         let mut sequence = self.sequence;
         for ((key, evaluation), write) in evaluated.into_iter().zip(writes) {

@@ -12,7 +12,7 @@
 //! - The changes of one source are applied in order, each once.
 //! - A backfilled entry is never applied after a change from its source, or from a descendant of that source. Every
 //!   later change of its item is sent to the same partition, so a former leader's late copy never revives an entry.
-//! - A delayed batch is ignored if release 0.5.0 has dropped the position of its source.
+//! - A delayed batch is ignored if `Note::RemoveSources` has dropped the position of its source.
 //!
 //! Tested by `index_batch/tests.rs`, against the items, with resends and changes of the leader.
 

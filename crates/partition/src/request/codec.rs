@@ -22,7 +22,7 @@ use std::ops::Bound;
 
 const FORMAT: u8 = 1;
 const STRING: &str = "string";
-/// The encoding of [`Refusal::OperandType`]. Releases up to 0.3.0 have no tag for it and reject unknown tags. These
+/// The encoding of [`Refusal::OperandType`]. Format 1 has no tag for it. These
 /// bytes are part of the format, and stay as they are if the message is reworded.
 const OPERAND_TYPE: &str = "An operand in the update expression has an incorrect data type";
 
@@ -240,7 +240,7 @@ impl WriteOutcome {
                 refusal_tag::INDEX_KEY_TYPE => Refusal::IndexKeyType,
                 refusal_tag::INDEX_KEY_EMPTY_STRING => Refusal::IndexKeyEmpty(STRING),
                 refusal_tag::INDEX_KEY_EMPTY_BINARY => Refusal::IndexKeyEmpty("binary"),
-                // Earlier releases sent a separate tag for a partition key.
+                // Format 1 also has a separate tag for a partition key.
                 refusal_tag::INDEX_KEY_TOO_LONG | refusal_tag::INDEX_PARTITION_KEY_TOO_LONG => {
                     Refusal::IndexKeyTooLong
                 }

@@ -42,10 +42,9 @@ pub enum Action {
     Delete,
     /// Only evaluates the condition. It occurs only in transactions.
     Check,
-    /// A put or delete whose condition fails if the item was written again. Requires `Feature::Rewind`.
+    /// A put or delete whose condition fails if the item was written again.
     Replace(Box<Replacement>),
-    /// Commits a batch that changes nothing. The key only selects the partition. Never in a transaction, and requires
-    /// `Feature::TableProbes`.
+    /// Commits a batch that changes nothing. The key only selects the partition. Never in a transaction.
     Probe,
 }
 
@@ -202,8 +201,7 @@ pub struct PageRequest {
     pub count_only: bool,
     /// The local index to read, or `None` to read the table.
     pub index: Option<IndexRead>,
-    /// Empty if the capacity is neither reported nor limited, or if the feature level is below
-    /// `Feature::VectorCapacity`.
+    /// Empty if the capacity is neither reported nor limited.
     pub vectors: IndexedVectors,
 }
 

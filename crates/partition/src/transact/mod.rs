@@ -123,17 +123,16 @@ pub enum Transact {
     DropTokenRecords(Vec<(Position, TokenRecord)>),
     /// Asks a sealed parent for the decision of a token, or else for its records of these encoded keys.
     Recall(Token, Vec<Vec<u8>>),
-    /// Aborts every undecided and future transaction of this home, whose table is being deleted. Requires feature level 3.
+    /// Aborts every undecided and future transaction of this home, whose table is being deleted.
     Close,
-    /// Asks a sealed parent for a page of its token records, after this one. An empty page is the last. Requires
-    /// feature level 4.
+    /// Asks a sealed parent for a page of its token records, after this one. An empty page is the last.
     ListTokenRecords(Option<TokenRecord>),
-    /// Reserves a token for these parameters, unless it is claimed with different ones. Requires feature level 4.
+    /// Reserves a token for these parameters, unless it is claimed with different ones.
     Claim(TransactId, Token),
-    /// Removes a claim whose request was not applied, unless it has renewed an earlier one. Requires feature level 4.
+    /// Removes a claim whose request was not applied, unless it has renewed an earlier one.
     Release(TransactId),
     /// [`Transact::Prepare`] or [`Transact::PrepareRecorded`] for a strong table, with the placement that the
-    /// coordinator's catalog shows. Like the steps below, it requires feature level 5.
+    /// coordinator's catalog shows.
     PrepareShared(TransactRef, Placement, Option<Token>, Vec<Write>),
     /// Drains the transactions of an earlier placement, and then records this one. It is repeated until it has finished.
     Place(Placement),

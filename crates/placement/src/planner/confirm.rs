@@ -12,7 +12,7 @@ use meridian_control::region::{Command, Replicas};
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
-use meridian_transport::{FEATURE_LEVELS, Kind};
+use meridian_transport::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -46,21 +46,10 @@ pub async fn confirms_voters(
             .unwrap_or(false);
     }
 
-    if node.peers.protocol(leader).is_some_and(|protocol| protocol < FEATURE_LEVELS) {
-        return are_recorded(node, partition, replicas);
-    }
     let request = ControlRequest::ConfirmVoters { group: group.to_u64(), voters };
     let response =
         node.peers.call(leader, Kind::Control, Bytes::from(encode(&request)), TIMEOUT).await;
     matches!(response.map(|bytes| decode(&bytes)), Ok(Ok(ControlResponse::Done)))
-}
-
-/// The check for a leader of an earlier release, which cannot confirm its voters. A replica is recorded before it is
-/// added, so a voter that the record does not list indicates a stale report.
-fn are_recorded(node: &NodeContext, partition: PartitionId, replicas: &Replicas) -> bool {
-    let state = node.control.region_state();
-    let record = state.partitions().get(&partition);
-    record.is_some_and(|record| replicas.voters.iter().all(|voter| record.replicas.holds(*voter)))
 }
 
 /// Whether a majority confirms that this node leads a group, and these are its committed voters. For a strong

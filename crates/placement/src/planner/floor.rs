@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::Command;
 use meridian_replica::context::NodeContext;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
@@ -22,7 +21,7 @@ pub async fn record_floor_before(
     leaders: &BTreeMap<GroupId, NodeId>,
 ) -> bool {
     let Command::PartitionReplicas { partition, replicas, .. } = command else { return true };
-    if replicas.learners.is_empty() || !node.feature_level().allows(Feature::Floors) {
+    if replicas.learners.is_empty() {
         return true;
     }
     let group = GroupId::Partition(*partition);

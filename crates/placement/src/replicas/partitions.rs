@@ -17,7 +17,6 @@ use futures_util::future::BoxFuture;
 use meridian_base::boxed;
 use meridian_base::{GroupId, LogIndex, NodeId, PartitionId};
 use meridian_control::changes::Changed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord, Stage, TableRecord};
 use meridian_control::table::TableStatus;
 use meridian_partition::ConsumerView;
@@ -170,9 +169,7 @@ async fn reconcile_once(
         // items.
         let may_sleep = state.may_sleep(table)
             && table.definition.ttl.is_none()
-            && (!id.is_cluster_wide()
-                || table.strong().is_none()
-                    && node.feature_level().allows(Feature::ResizedConversions));
+            && (!id.is_cluster_wide() || table.strong().is_none());
         let begins = if may_sleep { StartState::Asleep } else { StartState::Open };
         if let Err(error) = open(guard, record, table, begins).await {
             tracing::warn!(table = table.name, partition = id.0, why = %error, "a replica cannot be opened yet");
@@ -271,10 +268,9 @@ pub async fn open(
     };
     let is_regional = table.strong_of(record.id).is_none();
     let load = is_regional.then(|| InitialLoad::of(&replicas.node.catalog(), table));
-    let stores_marker = replicas.node.feature_level().allows(Feature::LoadMarkers);
     let replica = rt::blocking(move || {
         let replica = ownership::open(engine, opened, keeps_state, stage, &flush)?;
-        let may_lack_load = load.map_or(Ok(false), |load| load.check(&replica, stores_marker))?;
+        let may_lack_load = load.map_or(Ok(false), |load| load.check(&replica))?;
         Ok::<_, PartitionError>((replica, may_lack_load))
     });
     let (replica, may_lack_load) = replica.await?;
@@ -399,7 +395,6 @@ async fn serve(
         sleeping.as_ref().map(|sleeping| sleeping.acknowledged()).unwrap_or_default();
     let rpo_gate = Arc::new(RpoGate::resuming(acknowledged));
     settings.clone().apply_to(&mut evaluator, &rpo_gate);
-    let global = node.control.watch_global();
     let parked_hold = Arc::default();
     let pacing = Arc::new(node.hosting.table_activities.new_pacing(spec.table));
     let queue = pipeline::start(PipelineOptions {
@@ -412,7 +407,6 @@ async fn serve(
         rpo_gate: Arc::clone(&rpo_gate),
         parked_hold: Arc::clone(&parked_hold),
         pacing: Arc::clone(&pacing),
-        feature_level: Box::new(move || global.borrow().feature_level()),
     });
     let settings = SettingsSender::new(settings);
     let barrier = if strong.is_some() { Barrier::start_on_replica(group.clone()) } else { barrier };

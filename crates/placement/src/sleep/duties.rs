@@ -3,16 +3,14 @@
 
 use super::freezes;
 use crate::replicas::local::LocalReplicas;
-use meridian_base::{Hlc, NodeId, Position, TableId};
-use meridian_control::feature_level::Feature;
+use meridian_base::{Hlc, Position, TableId};
 use meridian_control::global::GlobalState;
 use meridian_control::region::{RegionState, Stage};
 use meridian_partition::{Consumer, Marks, PartitionSpec};
 use meridian_replica::partitions::pipeline::TableSettings;
 use meridian_replica::partitions::rpo_gate::is_store_due;
-use meridian_replica::sleep::closed_replicas::{SleepingPartition, needs_liveness_rounds};
+use meridian_replica::sleep::closed_replicas::SleepingPartition;
 use meridian_runtime as rt;
-use meridian_transport::LIVENESS_ROUNDS;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,8 +23,6 @@ pub struct Duties<'n> {
     replicas: &'n LocalReplicas,
     region: Arc<RegionState>,
     global: Arc<GlobalState>,
-    /// Whether a peer predates liveness rounds, and would see no closed timestamps from a sleeping partition.
-    has_old_peer: bool,
 }
 
 impl<'n> Duties<'n> {
@@ -34,11 +30,7 @@ impl<'n> Duties<'n> {
         let node = &replicas.node;
         let region = node.control.region_state();
         let global = node.control.global_state();
-        let is_old = |id: &NodeId| {
-            node.peers.protocol(*id).is_some_and(|protocol| protocol < LIVENESS_ROUNDS)
-        };
-        let has_old_peer = global.nodes().keys().any(is_old);
-        Duties { replicas, region, global, has_old_peer }
+        Duties { replicas, region, global }
     }
 
     /// Whether the region and global states allow a partition to sleep. `newest` is an upper bound of its versions.
@@ -56,9 +48,7 @@ impl<'n> Duties<'n> {
         let Some(record) = self.region.partitions().get(&spec.partition) else { return false };
         // A conversion needs the leader of each partition, and liveness rounds cover only one region.
         let is_converted = table.strong().is_some() && record.stage.is_active()
-            || table.strong_of(record.id).is_some()
-            || record.id.is_cluster_wide()
-                && !self.global.feature_level().allows(Feature::ResizedConversions);
+            || table.strong_of(record.id).is_some();
         if record.stage.is_in_split() || is_converted {
             return false;
         }
@@ -69,20 +59,13 @@ impl<'n> Duties<'n> {
         }
         self.region.may_sleep(table)
             && table.own.recovery.is_some() == marks.cursors.contains_key(&Consumer::Archive)
-            && !(self.has_old_peer && marks.cursors.keys().any(needs_liveness_rounds))
             && self.replicas.replication.allows_sleep(&self.global, spec, marks, newest)
     }
 
     fn must_store_acknowledgements(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {
         let Some(limit) = sleeping.settings.rpo_limit else { return false };
         let slept_ms = now_ms.saturating_sub(sleeping.since_ms.unwrap_or(0));
-        self.global.feature_level().allows(Feature::StoredAcknowledgements)
-            && is_store_due(
-                limit,
-                slept_ms,
-                &sleeping.acknowledged(),
-                &sleeping.marks().acknowledged,
-            )
+        is_store_due(limit, slept_ms, &sleeping.acknowledged(), &sleeping.marks().acknowledged)
     }
 
     fn has_work(&self, sleeping: &SleepingPartition, now_ms: u64) -> bool {

@@ -39,7 +39,7 @@ use meridian_replica::messages::control::{
 use meridian_replica::partitions::hosting::HostedPartition;
 use meridian_replica::sleep::closed_replicas::{SleepingPartition, can_sleep};
 use meridian_runtime as rt;
-use meridian_transport::{Kind, SLEEPING_PARTITIONS};
+use meridian_transport::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -247,12 +247,10 @@ fn sleep_point(node: &NodeContext, hosted: &HostedPartition) -> Option<(SleepPoi
     let last = status.last?;
     let is_caught_up =
         |voter: &NodeId| *voter == node.id() || status.matched.get(voter) == Some(&last);
-    // A voter that is unreachable or runs an older release would stay open, and wake the others again.
-    let may_sleep = |voter: &NodeId| {
-        *voter == node.id()
-            || node.peers.protocol(*voter).is_some_and(|protocol| protocol >= SLEEPING_PARTITIONS)
-    };
-    let is_ready = status.voters.iter().all(may_sleep)
+    // A voter that is unreachable would stay open, and wake the others again.
+    let is_connected =
+        |voter: &NodeId| *voter == node.id() || node.peers.protocol(*voter).is_some();
+    let is_ready = status.voters.iter().all(is_connected)
         && status.applied == Some(last)
         && status.is_membership_applied
         && status.configs.len() == 1
@@ -276,7 +274,6 @@ async fn ask(
     let response = node.peers.call(other, Kind::Control, message, REQUEST_TIMEOUT).await;
     let closed = match response.map(|bytes| decode(&bytes)) {
         Ok(Ok(ControlResponse::Asleep { groups })) => groups.into_iter().collect(),
-        // A node of release 0.1.0: its groups stay awake.
         Ok(_) | Err(_) => BTreeSet::new(),
     };
     (other, closed)

@@ -30,7 +30,7 @@ pub(crate) async fn wake_everywhere(node: &NodeContext, partitions: &[&Partition
             return;
         }
         let message = Bytes::from(encode(&ControlRequest::Wake { groups }));
-        // A node that is unreachable, or runs release 0.1.0, has nothing to wake.
+        // A node that is unreachable has nothing to wake.
         let _ = node.peers.call(holder, Kind::Control, message, REQUEST_TIMEOUT).await;
     });
     join_all(asked).await;

@@ -1,6 +1,5 @@
 //! The reasons why a partition does not split.
 
-use meridian_control::feature_level::NotFinalized;
 use meridian_partition::PartitionError;
 use meridian_replication::global_tables::partition_maps::CatalogError;
 use thiserror::Error;
@@ -10,8 +9,6 @@ use thiserror::Error;
 /// The messages are part of the peer protocol, because a leader sends its refusal as text. Do not reword them.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum Obstacle {
-    #[error(transparent)]
-    FeatureLevel(NotFinalized),
     #[error(
         "the table is being created, deleted, filled or backed up, or one of its indexes is being built"
     )]
@@ -24,11 +21,6 @@ pub enum Obstacle {
     RegionNotActive,
     #[error("a region of the strong table is unreachable, not Active, joining or leaving")]
     RegionsNotReady,
-    #[error(
-        "another region converted the table, so its splits require feature level 4: upgrade every node, then run \
-         `meridian admin upgrade finalize`"
-    )]
-    ConvertedElsewhere,
     #[error("the partition is being split, or has already been split")]
     PartitionNotActive,
     #[error("the partition is being split already")]

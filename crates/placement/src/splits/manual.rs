@@ -8,7 +8,6 @@ use bytes::Bytes;
 use meridian_admin::backend::AdminError;
 use meridian_base::NodeId;
 use meridian_base::PartitionId;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::Stage;
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
 use meridian_runtime as rt;
@@ -77,19 +76,12 @@ impl Splits {
         self: &Arc<Self>,
         id: PartitionId,
     ) -> Result<[PartitionId; 2], SplitError> {
-        self.node
-            .feature_level()
-            .require(Feature::Splits)
-            .map_err(|error| StepError::from(Obstacle::FeatureLevel(error)))?;
         let message = Bytes::from(encode(&ControlRequest::Split { partition: id.0 }));
         let deadline = rt::now() + LEADER_TIMEOUT;
         while rt::now() < deadline {
             let record =
                 self.node.catalog().partition(id).cloned().ok_or(SplitError::NoPartition)?;
             let candidates = if self.node.catalog().state().is_strong(id) {
-                // Below its feature level, a leader of an earlier release would give no useful reason.
-                let allowed = self.node.feature_level().require(Feature::StrongSplits);
-                allowed.map_err(|error| StepError::from(Obstacle::FeatureLevel(error)))?;
                 Vec::from_iter(strong::find_leader(&self.node, id).await)
             } else {
                 record.replicas.voters.clone()

@@ -67,7 +67,7 @@ impl Policy {
     ) -> Option<Cause> {
         let is_large = hosted.replica.header().item_bytes >= node.options.splits.bytes;
         let is_hot = self.0.get(&record.id).is_some_and(|rate| rate.hot_windows >= WINDOWS);
-        let is_wide = is_too_wide(node, state, record, 1);
+        let is_wide = is_too_wide(node, state, record);
         let strong = state.table_by_id(record.table).and_then(|table| table.strong());
         let is_converted = !record.id.is_cluster_wide()
             && strong.is_some_and(|strong| strong.phase.keeper().is_none());

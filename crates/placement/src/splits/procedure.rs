@@ -9,9 +9,8 @@
 //! - A strong partition is sealed only after every catalog of its table has recorded the children.
 
 use super::errors::{Obstacle, StepError};
-use super::{strong, throughput};
+use super::strong;
 use meridian_base::{GroupId, Incarnation, NodeId, PartitionId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Done, PartitionRecord, RegionState, Sealed, SplitCommand, SplitOutcome, Stage,
 };
@@ -69,10 +68,6 @@ pub fn catalog_obstacle(
         global.regions().get(&node.options.region).is_some_and(|own| own.status.is_active());
     if let Some(obstacle) = strong::obstacle(node, state, record) {
         Some(obstacle)
-    } else if record.id.assigned_by().is_some_and(|region| Some(region) != state.region())
-        && !node.feature_level().allows(Feature::ForeignSplits)
-    {
-        Some(Obstacle::ConvertedElsewhere)
     } else if !state.table_by_id(record.table).is_some_and(|table| state.may_split(table)) {
         Some(Obstacle::TableBusy)
     } else if !is_active {
@@ -89,14 +84,6 @@ pub fn obstacle(
     record: &PartitionRecord,
     hosted: &HostedPartition,
 ) -> Option<Obstacle> {
-    if let Err(error) = node.feature_level().require(Feature::Splits) {
-        return Some(Obstacle::FeatureLevel(error));
-    }
-    if record.id.is_cluster_wide()
-        && let Err(error) = node.feature_level().require(Feature::ResizedConversions)
-    {
-        return Some(Obstacle::FeatureLevel(error));
-    }
     let marks = hosted.replica.marks();
     let members = hosted.group.status();
     // The catalog of a strong partition lists only some voters, so `strong::survey` compares them.
@@ -304,10 +291,8 @@ impl Splitter {
         let parent = record.id;
         let expected_epoch = record.epoch;
         let leader = self.splits.node.id();
-        let node = &self.splits.node;
-        let is_intermediate =
-            throughput::is_intermediate(node, &node.control.region_state(), record);
-        let begin = SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate };
+        let begin =
+            SplitCommand::Begin { parent, expected_epoch, key, leader, is_intermediate: false };
         let begun = self.splits.propose(begin).await?;
         let state = self.splits.node.control.region_state();
         let record =

@@ -11,7 +11,6 @@
 use super::errors::{Obstacle, StepError};
 use futures_util::future::join_all;
 use meridian_base::{GroupId, NodeId, PartitionId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{PartitionMap, PartitionRecord, RegionState, StrongBegin};
 use meridian_replica::context::NodeContext;
 use meridian_replica::health::observe::{Scope, observe_region};
@@ -38,9 +37,6 @@ pub(super) fn obstacle(
 ) -> Option<Obstacle> {
     if !state.is_split_blocked_by_conversion(record) {
         return None;
-    }
-    if let Err(error) = node.feature_level().require(Feature::StrongSplits) {
-        return Some(Obstacle::FeatureLevel(error));
     }
     let global = node.control.global_state();
     let is_present = |region: &str| {

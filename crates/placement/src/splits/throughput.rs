@@ -1,32 +1,16 @@
 //! Compares a table's partitions with the number that its throughput needs.
 
-use meridian_control::feature_level::Feature;
 use meridian_control::partition_count::for_throughput;
 use meridian_control::region::{IndexRecord, PartitionRecord, RegionState};
 use meridian_model::KeyRange;
 use meridian_replica::context::NodeContext;
 
-/// Whether the halves of a partition must split again before their table becomes strong, because below
-/// `Feature::StrongSplits` they cannot split afterwards. This applies to every table, because its conversion can begin
-/// before the split is committed.
-pub(super) fn is_intermediate(
-    node: &NodeContext,
-    state: &RegionState,
-    record: &PartitionRecord,
-) -> bool {
-    let level = node.feature_level();
-    level.allows(Feature::ResizedConversions)
-        && !level.allows(Feature::StrongSplits)
-        && is_too_wide(node, state, record, 2)
-}
-
-/// Whether the table has fewer partitions than its provisioned throughput needs, and each of `parts` equal parts of this
-/// partition would cover more than its share of the hash range.
+/// Whether the table has fewer partitions than its provisioned throughput needs, and this partition covers
+/// more than its share of the hash range.
 pub(super) fn is_too_wide(
     node: &NodeContext,
     state: &RegionState,
     record: &PartitionRecord,
-    parts: u128,
 ) -> bool {
     let Some(table) = state.table_by_id(record.table) else { return false };
     let Some(base) = state.base_table(table) else { return false };
@@ -37,5 +21,5 @@ pub(super) fn is_too_wide(
         state.nodes().len(),
     );
     table.partitions.len() < needed as usize
-        && record.range.hash_width() / parts * u128::from(needed) > KeyRange::full().hash_width()
+        && record.range.hash_width() * u128::from(needed) > KeyRange::full().hash_width()
 }

@@ -24,17 +24,13 @@ type Append = AppendEntriesRequest<Config>;
 /// How long a notice waits if a proposal is expected. This exceeds the 3 ms batching delay that a pipeline may insert
 /// between proposals.
 const EXPECTED_WITHIN: Duration = Duration::from_millis(4);
-/// How long a notice waits under [`Deferral::Timer`].
-const DEFERRED_FOR: Duration = Duration::from_millis(200);
 
 /// How long a leader may withhold its commit notices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Deferral {
     #[default]
     None,
-    /// Notices wait for a fixed time. Every member must be able to subscribe to commit notices.
-    Timer,
-    /// Notices wait indefinitely. Every member must also commit the entry that a
+    /// Notices wait indefinitely, because the members commit the entry that a
     /// [batched heartbeat](crate::heartbeats) names.
     Heartbeat,
 }
@@ -105,7 +101,6 @@ impl CommitNotices {
                     () = &mut flush => return notice,
                 }
             },
-            Deferral::Timer => DEFERRED_FOR,
             Deferral::None if self.expects_proposal.load(Ordering::Relaxed) => EXPECTED_WITHIN,
             Deferral::None => return requests.next().now_or_never().flatten().unwrap_or(notice),
         };
@@ -164,8 +159,6 @@ mod tests {
             (notices(true, Deferral::None), 2, vec![1]),
             (notices(true, Deferral::None), 6, vec![0, 1]),
             (notices(false, Deferral::None), 2, vec![0, 1]),
-            (notices(false, Deferral::Timer), 190, vec![1]),
-            (notices(false, Deferral::Timer), 210, vec![0, 1]),
             (notices(false, Deferral::Heartbeat), 60_000, vec![1]),
         ] {
             let later = rt::sleep(Duration::from_millis(after_ms)).map(|()| append(1));
@@ -177,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_heartbeat_goes_at_once() {
-        for deferral in [Deferral::None, Deferral::Timer, Deferral::Heartbeat] {
+        for deferral in [Deferral::None, Deferral::Heartbeat] {
             let sent = merged(stream::iter([append(0)]), notices(true, deferral));
             assert_eq!(sent.count().now_or_never(), Some(1));
         }

@@ -195,15 +195,6 @@ impl ControlClient {
         }
     }
 
-    /// Proposes a command, and returns the region's state after it; `None` if either step fails.
-    pub async fn propose_and_read_region(
-        &self,
-        command: &region::Command,
-    ) -> Option<Arc<region::RegionState>> {
-        let (index, _) = self.propose(GroupId::Region, command.encode()).await.ok()?;
-        self.await_region_index(index).await
-    }
-
     /// Waits until the region's state has reached a log index; `None` after a timeout.
     pub async fn await_region_index(&self, index: LogIndex) -> Option<Arc<region::RegionState>> {
         let mut state = self.region.clone();

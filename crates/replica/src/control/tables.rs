@@ -6,7 +6,6 @@ use crate::errors::control_error;
 use crate::health::observe::{Scope, observe_region, planner_limits, silent_ms};
 use meridian_api::backend::{BackendError, ChangeError, Size, TableSize};
 use meridian_base::{CLOCK_SKEW_MS_MAX, PartitionId, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command as GlobalCommand, GlobalState};
 use meridian_control::partition_count::for_throughput;
 use meridian_control::planner::{View, place_table};
@@ -91,8 +90,8 @@ impl NodeContext {
                 restore: restore.clone().map(Box::new),
                 created_ms: self.options.clock.now_ms(),
             };
-            let is_bulk = restore.is_some() && self.feature_level().allows(Feature::BulkLoads);
-            let command = if is_bulk { Command::LoadInBulk(Box::new(command)) } else { command };
+            let command =
+                if restore.is_some() { Command::LoadInBulk(Box::new(command)) } else { command };
             let command = match &source_state {
                 Some(state) => {
                     self.inherit_from_predecessor(state, name, forced, command).derived_from(state)
@@ -143,7 +142,7 @@ impl NodeContext {
             }
         }
         let is_watched = global.triggers().values().any(|trigger| trigger.source.table == name);
-        if !global.supports_succession() || settings.is_none() && !is_watched {
+        if settings.is_none() && !is_watched {
             return command;
         }
         Command::Succeed { command: Box::new(command), settings: settings.map(Box::new) }
@@ -252,18 +251,6 @@ impl NodeContext {
         Ok(())
     }
 
-    /// Whether the cluster has `Feature::Fencing`. Either control state can be the first to show it.
-    pub fn has_conditional_commands(&self) -> bool {
-        self.control.region_state().has_conditional_commands()
-            || self.control.global_state().has_conditional_commands()
-    }
-
-    /// Restricts a command to this table, so that it cannot affect a later table of the same name, if the feature level
-    /// allows that.
-    pub fn restrict_to_table(&self, table: &TableRecord, command: Command) -> Command {
-        if self.has_conditional_commands() { command.only_for(table) } else { command }
-    }
-
     /// The command that deletes a table. Fails if the name now belongs to another table.
     async fn deletion_command(&self, table: &TableRecord, force: bool) -> Result<Command, Refusal> {
         let Size { items, bytes } = self.table_size(table).await.table;
@@ -273,9 +260,6 @@ impl NodeContext {
         }
         let at_ms = self.options.clock.now_ms() + CLOCK_SKEW_MS_MAX;
         let backup = Some(LastBackup { at_ms, items, bytes });
-        Ok(self.restrict_to_table(
-            table,
-            Command::DeleteTable { name: table.name.clone(), force, backup },
-        ))
+        Ok(Command::DeleteTable { name: table.name.clone(), force, backup }.only_for(table))
     }
 }

@@ -11,11 +11,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use meridian_base::PartitionId;
 use meridian_base::{GroupId, LogIndex, NodeId, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::planner::Span;
 use meridian_control::planner::{Limits, Observed, Progress};
 use meridian_raft::{Group, GroupStatus};
-use meridian_transport::{CallError, Kind, LinkState, SHARED_OBSERVATIONS};
+use meridian_transport::{Kind, LinkState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -116,7 +115,7 @@ pub fn local_report(node: &NodeContext, scope: &Scope) -> ControlResponse {
     });
     let silent = silent_ms(node).into_iter().map(|(id, ms)| (id.0, ms)).collect();
     let wrong_clock = node.clock.is_wrong();
-    // Nodes of release 0.1.0 know only this flag as a reason to keep replicas and leaderships off a node.
+    // This flag keeps replicas and leaderships off a node.
     let short_of_room = node.disk_space.is_short() || wrong_clock;
     let trimmed_streams = node.disk_space.early_trims().iter().map(|table| table.0).collect();
     let tasks =
@@ -134,7 +133,7 @@ pub fn local_report(node: &NodeContext, scope: &Scope) -> ControlResponse {
         task_failures: tasks.failures,
         exhausted_resource: exhausted_resource.map(str::to_owned),
         disk_fault: node.disk_space.fault(),
-        is_intact: node.feature_level().allows(Feature::IntactEngines) && is_intact(node),
+        is_intact: is_intact(node),
     }
 }
 
@@ -334,39 +333,24 @@ pub async fn request_report(
     if other == node.id() {
         return Some(local_report(node, scope));
     }
-    let call = async |request: &ControlRequest| {
-        let message = Bytes::from(encode(request));
-        let is_same_region = node
-            .control
-            .global_state()
-            .nodes()
-            .get(&other)
-            .is_none_or(|it| it.region == node.options.region);
-        node.peers
-            .call(
-                other,
-                Kind::Control,
-                message,
-                if is_same_region { OBSERVE_TIMEOUT } else { 3 * OBSERVE_TIMEOUT },
-            )
-            .await
-    };
     let request = match scope {
         Scope::All => ControlRequest::Observe,
-        Scope::SharedWith(_) if node.peers.protocol(other) >= Some(SHARED_OBSERVATIONS) => {
-            ControlRequest::ObserveShared
-        }
-        Scope::Awake | Scope::SharedWith(_) => ControlRequest::ObserveAwake,
+        Scope::SharedWith(_) => ControlRequest::ObserveShared,
+        Scope::Awake => ControlRequest::ObserveAwake,
         Scope::Some(groups) => {
             let groups = groups.iter().map(|group| group.to_u64()).collect();
             ControlRequest::ObserveSome { groups }
         }
     };
-    let called = match call(&request).await {
-        // A node of an earlier release knows only `Observe`.
-        Err(CallError::Refused(_)) if *scope != Scope::All => call(&ControlRequest::Observe).await,
-        response => response,
-    };
+    let is_same_region = node
+        .control
+        .global_state()
+        .nodes()
+        .get(&other)
+        .is_none_or(|it| it.region == node.options.region);
+    let timeout = if is_same_region { OBSERVE_TIMEOUT } else { 3 * OBSERVE_TIMEOUT };
+    let message = Bytes::from(encode(&request));
+    let called = node.peers.call(other, Kind::Control, message, timeout).await;
     called.ok().and_then(|bytes| decode(&bytes).ok())
 }
 

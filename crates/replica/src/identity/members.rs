@@ -1,7 +1,7 @@
 //! The file `members.json`: the cluster's members as this node last knew them.
 //!
 //! A node needs them when it has no control state: before its groups are open, and after it lost its log or its
-//! engine. The file is separate from `node.json`, in which older versions refuse unknown fields.
+//! engine. The file is separate from `node.json`, which is refused if it has an unknown field.
 //!
 //! # Invariants
 //!
@@ -28,7 +28,7 @@ pub(super) struct MemberList {
     format: u32,
     cluster: u64,
     members: Members,
-    /// See [`IdentityFile::removal_revision`]. Releases before 0.6.0 ignore this.
+    /// See [`IdentityFile::removal_revision`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     removal_revision: Option<u64>,
     /// True while the file lacks the last change.

@@ -19,7 +19,7 @@ use crate::options::{DataDir, Options};
 use crate::volume::Volume;
 use members::MemberList;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::{Feature, FeatureLevel};
+use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Claim;
 use meridian_storage::StorageError;
 use meridian_transport::IncarnationTable;
@@ -33,6 +33,10 @@ const FILE: &str = "node.json";
 /// The key of `Stored::feature_level`.
 const FEATURE_LEVEL_KEY: &str =
     "older versions of Meridian cannot run a node at this feature level";
+
+fn is_default_level(level: &FeatureLevel) -> bool {
+    *level == FeatureLevel::default()
+}
 
 /// A node as listed in the cluster's bootstrap record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,9 +79,9 @@ pub struct Bootstrap {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub founds_region: bool,
     /// The cluster's feature level at bootstrap, or when this node joined.
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
+    #[serde(default, skip_serializing_if = "is_default_level")]
     pub feature_level: FeatureLevel,
-    /// The id of each initial member's data directory. Older versions have none and drop the field.
+    /// The id of each initial member's data directory. A stored record may lack it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub directories: BTreeMap<u64, u64>,
 }
@@ -95,7 +99,7 @@ pub struct GlobalGroup {
     /// The node that bootstraps the group. It is 0 for the first group, which the cluster's initial
     /// members bootstrap, and when the node may no longer do so.
     founder: u64,
-    /// When the group was created to replace others, if by release 0.6.0 or later. The group's revisions start from this
+    /// When the group was created to replace others, if that was recorded. The group's revisions start from this
     /// time, so they stay below those of its successor even if its founder bootstraps it after the successor has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     created_ms: Option<u64>,
@@ -167,16 +171,15 @@ struct Stored {
     /// Identifies the loss of the log from which the node has not recovered yet.
     #[serde(default)]
     loss: Option<u64>,
-    /// True once the data is encrypted. Releases without encryption reject a file with this field.
+    /// True once the data is encrypted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     encrypted: bool,
-    /// Releases that know only the first global group reject a file with this field.
     #[serde(default, skip_serializing_if = "GlobalGroup::is_first")]
     global_group: GlobalGroup,
-    /// The feature level that a binary must support to run this node. The key is a sentence because
-    /// releases without feature levels quote it when they reject the file.
+    /// The feature level that a binary must support to run this node. The key is a sentence, because a
+    /// binary that does not know it quotes it when it rejects the file.
     #[serde(rename = "older versions of Meridian cannot run a node at this feature level")]
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_baseline")]
+    #[serde(default, skip_serializing_if = "is_default_level")]
     feature_level: FeatureLevel,
     /// The incarnation of the node that this directory belongs to, unless it is the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -280,7 +283,7 @@ impl IdentityFile {
             loss: None,
             encrypted: false,
             global_group: GlobalGroup::default(),
-            feature_level: FeatureLevel::BASELINE,
+            feature_level: FeatureLevel::default(),
             incarnation: None,
             latest_incarnations: IncarnationTable::new(),
             floors: Floors::new(),
@@ -483,9 +486,7 @@ impl IdentityFile {
     pub fn clear_log_loss(&self, floors: &Floors) -> Result<(), IdentityUpdateError> {
         self.change(|stored| {
             stored.loss = None;
-            if stored.feature_level.allows(Feature::Floors) {
-                stored.floors.clone_from(floors);
-            }
+            stored.floors.clone_from(floors);
         })
     }
 
@@ -511,11 +512,11 @@ mod tests {
         let open = || IdentityFile::open(&DataDir::Path(dir.path().into()), NodeId(1), "r");
         let stored = || std::fs::read_to_string(dir.path().join(FILE)).unwrap();
         open().unwrap().record_log_created().unwrap();
-        assert!(!stored().contains("incarnation"), "older versions must open it: {}", stored());
-        assert!(!stored().contains("level"), "older versions must open it: {}", stored());
+        assert!(!stored().contains("incarnation"), "{}", stored());
+        assert!(!stored().contains("level"), "{}", stored());
 
         open().unwrap().raise_feature_level(FeatureLevel::LATEST).unwrap();
-        open().unwrap().raise_feature_level(FeatureLevel::BASELINE).unwrap();
+        open().unwrap().raise_feature_level(FeatureLevel::FLOOR).unwrap();
         assert_eq!(open().unwrap().feature_level(), FeatureLevel::LATEST);
 
         let latest = format!("{FEATURE_LEVEL_KEY}\": {}", FeatureLevel::LATEST);

@@ -9,7 +9,7 @@
 //! - A region that the routers have left is recorded in the same way, because a node forgets their notices when it restarts.
 //!   It becomes the source again only if the current source fails, or if it has been failed back and the routers leave
 //!   the current source.
-//! - Nothing is forwarded below `Feature::Takeovers`, because no fence would stop it when the replica is complete.
+//! - A node that is still replaying the beginning of the global log chooses no source.
 //!
 //! Tested by `cluster_tests/regions/backfills.rs` of `meridian-node`, and by the simulation's `cold-items` and `takeover`.
 
@@ -72,6 +72,9 @@ impl Items {
     /// The possible sources, the preferred one first.
     fn ranked_sources(&self, table: &TableRecord) -> Vec<String> {
         let global = self.control.global_state();
+        if !global.is_supported() {
+            return Vec::new();
+        }
         let catalog = self.catalog();
         let replicas = table.global.iter().flat_map(|it| &it.replicas);
         let candidates = replicas.filter_map(|(name, status)| {
@@ -90,7 +93,6 @@ impl Items {
                 rank,
             })
         });
-        let sources = backfill_sources(candidates, global.supports_takeovers());
-        sources.into_iter().map(str::to_owned).collect()
+        backfill_sources(candidates).into_iter().map(str::to_owned).collect()
     }
 }

@@ -21,7 +21,6 @@ use crate::refused::Refused;
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_base::{NodeId, PartitionId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_partition::header::Freeze;
 use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
@@ -150,11 +149,11 @@ impl Items {
         }
     }
 
-    /// This region's handover epoch; none below the feature level of handovers.
+    /// This region's handover epoch, once the global state lists the region.
     fn own_token(&self) -> Option<u64> {
         let global = self.control.global_state();
         let own = global.regions().get(self.catalog().region_name())?;
-        global.feature_level().allows(Feature::Handovers).then_some(own.handover.epoch)
+        Some(own.handover.epoch)
     }
 
     /// Sends a request to the first of another region's nodes that receives it.

@@ -20,7 +20,7 @@ use meridian_routing::fencing::Tokens;
 const PARALLEL_PARTITIONS_MAX: usize = 16;
 
 impl Items {
-    /// One attempt of a job's write. There is no token below `Feature::JobFences`.
+    /// One attempt of a job's write.
     #[boxed]
     pub async fn write_for_job(
         &self,

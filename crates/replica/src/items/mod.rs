@@ -47,14 +47,13 @@ use meridian_api::timing::{self, Part};
 use meridian_base::codec::DecodeError;
 use meridian_base::limits::is_long_work;
 use meridian_base::{Clock, GroupId, NodeId, PartitionId, Position, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Catalog, PartitionRecord};
 use meridian_derive::ThreadSafe;
 use meridian_partition::transact::Transact;
 use meridian_partition::{Get, Returns};
 use meridian_routing::fencing::{Hold, Tokens};
 use meridian_runtime as rt;
-use meridian_transport::{CallError, HANDOVERS, ItemPayload, Kind, Peers, REQUEST_TIMING};
+use meridian_transport::{CallError, Kind, Payload, Peers};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -269,7 +268,7 @@ impl Items {
         let message = Bytes::from(encode_request(Destination::Partition(partition), request));
         let has_small_response =
             matches!(request, ItemRequest::Write(write) if write.returns == Returns::default());
-        let payload = ItemPayload { bytes: message, has_small_response };
+        let payload = Payload { bytes: message, has_small_response };
         let tokens = applicable_tokens(request, tokens);
         // A write cannot be retried, and an overloaded leader would complete it after it has failed here.
         let extended = self
@@ -305,7 +304,7 @@ impl Items {
         }
     }
 
-    /// Sends an encoded request to another node, with fencing tokens if that node supports them.
+    /// Sends an encoded request to another node, with its fencing tokens and trace context.
     async fn call(
         &self,
         node: NodeId,
@@ -313,24 +312,21 @@ impl Items {
         tokens: Option<&Tokens>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        self.call_with(node, ItemPayload { bytes, has_small_response: false }, tokens, timeout)
-            .await
+        self.call_with(node, Payload::from(bytes), tokens, timeout).await
     }
 
     async fn call_with(
         &self,
         node: NodeId,
-        mut message: ItemPayload,
+        mut message: Payload,
         tokens: Option<&Tokens>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
-        if let Some(tokens) = tokens.filter(|_| self.supports_tokens(node)) {
+        if let Some(tokens) = tokens {
             message.bytes = Bytes::from(with_tokens(tokens, &message.bytes));
         }
-        if self.peers.protocol(node) >= Some(REQUEST_TIMING) {
-            let envelope = Envelope { trace: timing::current_trace() };
-            message.bytes = Bytes::from(envelope.wrap(&message.bytes));
-        }
+        let envelope = Envelope { trace: timing::current_trace() };
+        message.bytes = Bytes::from(envelope.wrap(&message.bytes));
         let began = rt::now();
         let response = self.peers.call(node, Kind::Item, message, timeout).await;
         // The caller reports a response that cannot be decoded.
@@ -351,12 +347,6 @@ impl Items {
         self.disk_space.refuses_writes()
             && request.needs_disk_space()
             && (self.disk_space.refuses_deletes() || !request.only_deletes())
-    }
-
-    /// The feature level also covers a peer that is not connected yet.
-    fn supports_tokens(&self, node: NodeId) -> bool {
-        self.control.global_state().feature_level().allows(Feature::Handovers)
-            || self.peers.protocol(node) >= Some(HANDOVERS)
     }
 
     /// Reads an item from any replica, and prefers the local one.

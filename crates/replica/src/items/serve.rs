@@ -17,7 +17,6 @@ use meridian_api::timing;
 use meridian_api::trace::Span;
 use meridian_base::codec::DecodeError;
 use meridian_base::{PartitionId, Position, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_partition::Consumer;
 use meridian_partition::transact::Participant;
 use meridian_partition::vectors::SearchRequest;
@@ -271,9 +270,7 @@ impl Items {
         used: &TokenUse,
     ) -> Result<TokenResponse, Refused> {
         let global = self.control.global_state();
-        let has_claims = global.feature_level().allows(Feature::DurableTokens);
-        if has_claims
-            && used.phase == TokenPhase::Begins
+        if used.phase == TokenPhase::Begins
             && hosted.is_token_reused(&used.token, self.clock.now_ms()).await?
         {
             return Ok(TokenResponse::ParameterMismatch);

@@ -1,4 +1,4 @@
-//! The control messages that compare replicas. All require `Feature::Comparison`.
+//! The control messages that compare replicas.
 //!
 //! Tested against samples by `messages/tests/control.rs`.
 
@@ -45,8 +45,7 @@ pub enum ComparisonRequest {
     Start {
         tables: Option<Vec<u64>>,
     },
-    /// Like `Start`, but a repetition starts only the comparisons that the run still lacks. Requires
-    /// `Feature::ComparisonRuns`.
+    /// Like `Start`, but a repetition starts only the comparisons that the run still lacks.
     Run {
         run: u64,
         tables: Option<Vec<u64>>,
@@ -83,7 +82,7 @@ pub enum ComparisonResponse {
     Summary(Summary),
     /// To `Run`: the comparisons that began after the receiver first heard of the run, and have completed.
     Compared(Vec<Subject>),
-    /// To `Replace`: why the replica was left as it is. Requires `Feature::ReplacementRefusals`.
+    /// To `Replace`: why the replica was left as it is.
     Refused(String),
 }
 
@@ -178,7 +177,7 @@ pub struct Summary {
     /// The error of a comparison whose last attempt failed.
     pub failure: Option<(Subject, String)>,
     pub differences: Vec<(Subject, Difference)>,
-    /// The results that the node knows for the whole region. Requires `Feature::SharedDifferences`.
+    /// The results that the node knows for the whole region.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared: Vec<(Subject, SharedResult)>,
 }

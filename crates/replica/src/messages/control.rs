@@ -17,11 +17,11 @@ const FORMAT: u8 = 1;
 /// A request from one node to another about the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ControlRequest {
-    /// Asks the leader to split this partition. Requires `Feature::Splits`.
+    /// Asks the leader to split this partition.
     Split {
         partition: u64,
     },
-    /// Asks the leader of a strong partition for the outcome of its splits so far. Requires `Feature::StrongSplits`.
+    /// Asks the leader of a strong partition for the outcome of its splits so far.
     SplitOutcome {
         partition: u64,
     },
@@ -43,21 +43,20 @@ pub enum ControlRequest {
     },
     /// Requests a report about the receiver and the groups that it leads.
     Observe,
-    /// As `Observe`, for the groups with these encoded ids. Nodes of release 0.1.0 do not support it.
+    /// As `Observe`, for the groups with these encoded ids.
     ObserveSome {
         groups: Vec<u64>,
     },
-    /// As `Observe`, for the groups that are awake. Nodes of release 0.1.0 do not support it.
+    /// As `Observe`, for the groups that are awake.
     ObserveAwake,
-    /// As `ObserveAwake`, for the groups that have the sender as a member, and for the region group. Requires protocol
-    /// version 5.
+    /// As `ObserveAwake`, for the groups that have the sender as a member, and for the region group.
     ObserveShared,
-    /// Requests the progress of triggers and Kinesis destinations. Requires `Feature::Delivery`.
+    /// Requests the progress of triggers and Kinesis destinations.
     Deliveries,
-    /// Requests the marks of the partitions that the receiver leads or publishes. Requires `Feature::Succession`.
+    /// Requests the marks of the partitions that the receiver leads or publishes.
     DeliveryMarks,
     /// Requests the progress of a table's Kinesis destination, which has this id, from the replicas that are proven to
-    /// be current. Requires `Feature::KinesisDrains`.
+    /// be current.
     KinesisProgress {
         table: u64,
         destination: u64,
@@ -71,17 +70,16 @@ pub enum ControlRequest {
         /// The encoded group id.
         group: u64,
     },
-    /// Requests the last entry of a group that the receiver has applied. Requires feature level 2.
+    /// Requests the last entry of a group that the receiver has applied.
     LastApplied {
         group: u64,
     },
-    /// Asks whether the receiver leads this group with these voters. The response is `Done` if a majority confirms
-    /// that. Versions without feature levels do not support it.
+    /// Asks whether the receiver leads this group with these voters. The response is `Done` if a majority confirms that.
     ConfirmVoters {
         group: u64,
         voters: BTreeSet<u64>,
     },
-    /// Asks a learner in another region to confirm its record before it is promoted. Requires `Feature::StrongTables`.
+    /// Asks a learner in another region to confirm its record before it is promoted.
     ConfirmLearner {
         partition: u64,
     },
@@ -89,14 +87,13 @@ pub enum ControlRequest {
     Started {
         node: u64,
         start: u64,
-        /// The start that produced the value. Older releases neither send nor read it.
+        /// The start that produced the value.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
         /// Distinguishes this report from every other.
         tag: u64,
     },
-    /// Asks which process responds to the receiver's calls to this node. Versions without feature levels do not support
-    /// it.
+    /// Asks which process responds to the receiver's calls to this node.
     FindProcess {
         node: u64,
     },
@@ -106,7 +103,6 @@ pub enum ControlRequest {
         loss: u64,
     },
     /// Asks the receiver to put its replicas of these groups, which the sender leads, to sleep.
-    /// Nodes of release 0.1.0 do not support it.
     Sleep {
         groups: Vec<SleepPoint>,
     },
@@ -114,29 +110,28 @@ pub enum ControlRequest {
     Wake {
         groups: Vec<u64>,
     },
-    /// Asks for the receiver's global group and the progress of its replica. Nodes of release 0.1.0
-    /// do not support it.
+    /// Asks for the receiver's global group and the progress of its replica.
     GlobalGroup,
     /// Makes the receiver enter this global group, which replaces its current one.
     EnterGlobalGroup(GlobalGroup),
-    /// The sender's report, for a node of its region. From peer protocol 5 on.
+    /// The sender's report, for a node of its region.
     Health(Box<NodeReport>),
-    /// Requests the health of the receiver's region. From peer protocol 5 on.
+    /// Requests the health of the receiver's region.
     RegionHealth,
-    /// Asks whether the receiver can decrypt the access keys. Requires `Feature::IdentityReset`.
+    /// Asks whether the receiver can decrypt the access keys.
     HasIdentityKey,
-    /// Requests the node's version. From peer protocol 4 on.
+    /// Requests the node's version.
     Version,
-    /// Makes the node refuse versions that do not support this level. From peer protocol 4 on.
+    /// Makes the node refuse versions that do not support this level.
     StoreFeatureLevel(FeatureLevel),
-    /// A process with `auto_join` and an empty data directory asks for its node id. From peer protocol 4 on.
+    /// A process with `auto_join` and an empty data directory asks for its node id.
     Join {
         node: u64,
         founder: BootstrapNode,
         /// The claim's incarnation is 0 until the process has waited for the one that [`Admission::Vacant`] names.
         claim: Claim,
     },
-    /// An order from the steward of a region to the leader of a strong partition. Requires `Feature::StrongTables`.
+    /// An order from the steward of a region to the leader of a strong partition.
     Steward {
         partition: u64,
         region: u16,
@@ -154,9 +149,8 @@ pub enum StewardOrder {
     Cursor(Vec<u8>, u64),
     Drop(Vec<u8>),
     CloseCommitTime,
-    /// Requires `Feature::Delivery`.
     Checkpoint(Vec<u8>),
-    /// Any replica may send this order, which does not appoint it as steward. Requires `Feature::ShardRollover`.
+    /// Any replica may send this order, which does not appoint it as steward.
     LogCommitTime,
 }
 
@@ -245,8 +239,7 @@ pub struct GroupStep {
     /// The encoded group id.
     pub group: u64,
     pub change: GroupChange,
-    /// The voters in the planner's region from which a change of voters was derived. Releases before 0.4.0 neither
-    /// send nor check them.
+    /// The voters in the planner's region from which a change of voters was derived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<BTreeSet<u64>>,
 }
@@ -289,13 +282,13 @@ pub struct Observation {
     pub caught_up: Vec<u64>,
     /// The last applied log index.
     pub applied: u64,
-    /// The progress of a partition's learners. Older versions neither send nor read it.
+    /// The progress of a partition's learners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub progress: Vec<LearnerProgress>,
-    /// The size of a partition. Older versions neither send nor read it.
+    /// The size of a partition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes: Option<u64>,
-    /// The request rate of a partition, once this leader has measured it. Older versions neither send nor read it.
+    /// The request rate of a partition, once this leader has measured it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests_per_s: Option<u64>,
 }
@@ -345,10 +338,10 @@ pub enum ControlResponse {
         /// region's group as the other nodes do.
         #[serde(default)]
         rebuilds: bool,
-        /// The members of the node's cluster; empty from older versions.
+        /// The members of the node's cluster.
         #[serde(default)]
         members: BTreeMap<u64, BootstrapNode>,
-        /// The id of the node's data directory; none from older versions.
+        /// The id of the node's data directory.
         #[serde(default)]
         directory: Option<u64>,
         /// The tag of the process, if it has `auto_join` and no cluster.
@@ -375,7 +368,7 @@ pub enum ControlResponse {
         /// True while the node's clock is wrong.
         #[serde(default)]
         wrong_clock: bool,
-        /// The free space above `disk_free_bytes_min`; none from older versions and from nodes in memory.
+        /// The free space above `disk_free_bytes_min`; none from nodes in memory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         room_bytes: Option<u64>,
         /// The tables whose streams the node has recently trimmed for lack of disk space.
@@ -387,17 +380,16 @@ pub enum ControlResponse {
         /// Why the node cannot archive or back up. Reported only together with all groups.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         archive_failure: Option<String>,
-        /// What is wrong with the node's data directory. Older nodes ignore it.
+        /// What is wrong with the node's data directory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         disk_fault: Option<crate::health::disk_space::DiskFault>,
-        /// True if the node's engine has no known fault and its replicas have caught up. Requires
-        /// `Feature::IntactEngines`.
+        /// True if the node's engine has no known fault and its replicas have caught up.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_intact: bool,
-        /// Reported only together with all groups. Older nodes ignore it.
+        /// Reported only together with all groups.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         task_failures: Vec<TaskFailure>,
-        /// What the node's client listener has run out of. Older nodes ignore it.
+        /// What the node's client listener has run out of.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         exhausted_resource: Option<String>,
     },
@@ -427,7 +419,7 @@ pub enum ControlResponse {
         revision: u64,
         /// Whether the node reaches a leader of the group that has a majority.
         works: bool,
-        /// The regions that are not Lost in that state. Releases before 0.6.0 report none.
+        /// The regions that are not Lost in that state.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         regions: BTreeSet<String>,
     },

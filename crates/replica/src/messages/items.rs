@@ -40,8 +40,7 @@ pub enum ItemRequest {
     Write(Arc<Write>),
     Get(Get, Consistency),
     Page(Box<PageRequest>, Consistency),
-    /// Merges changes of another region. The flag is true if they arrive late from a lost region. The link requires
-    /// `Feature::Fencing`.
+    /// Merges changes of another region. The flag is true if they arrive late from a lost region.
     Replicate(Vec<Change>, bool, Option<meridian_partition::Link>),
     /// Writes entries of a global index.
     IndexBatch(IndexBatch),
@@ -51,17 +50,17 @@ pub enum ItemRequest {
     Stamped(Vec<Key>),
     /// Reads at most this many changes after a position, for a stream.
     Changes(Position, usize),
-    /// Rules out further changes with a commit time before this one, in ms. Requires `Feature::ShardRollover`.
+    /// Rules out further changes with a commit time before this one, in ms.
     CloseShard(u64),
-    /// Raises the fence of jobs in the partition that holds an encoded key. Requires `Feature::JobFences`.
+    /// Raises the fence of jobs in the partition that holds an encoded key.
     FenceJobs(JobToken, Vec<u8>),
-    /// Makes deletes leave tombstones, before a swap. Requires `Feature::SwapPredecessors`.
+    /// Makes deletes leave tombstones, before a swap.
     KeepTombstones,
     /// Records that a transaction begins or ceases to use a client's idempotency token.
     Token(TokenUse),
     /// Leases capacity units from the bucket of a throughput limit.
     Lease(Lease),
-    /// Searches a vector index. Requires `Feature::VectorIndexes`.
+    /// Searches a vector index.
     Search(Box<SearchRequest>),
 }
 
@@ -174,7 +173,7 @@ pub enum Destination {
     Table(TableId),
     /// To the leader of a strong partition, from a replica in the region with this number. It is not forwarded again.
     Leader(PartitionId, u16),
-    /// To a partition of a strong table, through any node of another region. Requires `Feature::StrongTransactions`.
+    /// To a partition of a strong table, through any node of another region.
     Relayed(TableId, PartitionId),
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// A request about the state of a region or its replication.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegionsRequest {
-    /// Requests the names of these tables of the receiver's region. Older versions refuse it.
+    /// Requests the names of these tables of the receiver's region.
     TableNames { tables: Vec<u64> },
     /// Asks the leader of the global group for the revision of the cluster's state.
     GlobalIndex,
@@ -21,20 +21,19 @@ pub enum RegionsRequest {
     /// Requests the progress of the partitions that the receiver leads, and what it has received from other regions.
     #[serde(rename = "Standing")]
     ReplicationStatus,
-    /// As `ReplicationStatus`, for a range of table ids. From `LIVENESS_ROUNDS` on.
+    /// As `ReplicationStatus`, for a range of table ids.
     ReplicationStatusOf { first: u64, last: u64 },
     /// Requests the receiver's sleeping replicas that need liveness rounds. `known` is the edition (version) of the
-    /// list that the sender already has. Available from `LIVENESS_ROUNDS` on.
+    /// list that the sender already has.
     Sleepers { known: Option<u64> },
-    /// Reports sleeping partitions of the sender's region, all of whose changes the receiver's region has. From
-    /// `LIVENESS_ROUNDS` on.
+    /// Reports sleeping partitions of the sender's region, all of whose changes the receiver's region has.
     Roster { node: u64, region: u32, update: RosterUpdate },
     /// Asks the leader of a partition to record the announcement of an origin partition.
     Received {
         /// The partition that records the announcement.
         partition: u64,
         received: Vec<u8>,
-        /// Whether the leader may hold it until the partition's next entry. Releases before 0.6.0 ignore this.
+        /// Whether the leader may hold it until the partition's next entry.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_wait: bool,
     },
@@ -47,38 +46,35 @@ pub enum RegionsRequest {
     /// Asks whether the receiver knows that a node was removed from the cluster.
     WasRemoved {
         node: u64,
-        /// The `RegionId` of the node's region, for a receiver that does not know the node. Releases before 0.6.0 ignore this.
+        /// The `RegionId` of the node's region, for a receiver that does not know the node.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         region: Option<u32>,
-        /// Whether the sender understands [`RegionsResponse::RemovedAt`]. Releases before 0.6.0 ignore this.
+        /// Whether the sender understands [`RegionsResponse::RemovedAt`].
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         wants_revision: bool,
     },
-    /// Requests the marks of a sealed replica. Requires `Feature::Splits`.
+    /// Requests the marks of a sealed replica.
     SealedMarks { partition: u64 },
     /// Asks the leader of a strong partition whether a majority confirms that all members are in the leader's region.
     IsRegional { partition: u64 },
-    /// Requests the partitions of a strong table from the receiver's confirmed catalog. Requires `Feature::StrongSplits`.
+    /// Requests the partitions of a strong table from the receiver's confirmed catalog.
     PartitionMap { table: u64 },
-    /// Begins a split in the receiver's catalog. The response is `NotHere` unless the catalog confirms it. Requires
-    /// `Feature::StrongSplits`.
+    /// Begins a split in the receiver's catalog. The response is `NotHere` unless the catalog confirms it.
     BeginSplit(StrongBegin),
     /// Fences a handover epoch of a region, and requests the status of the leaders that have stopped the fenced
-    /// traffic. Requires `Feature::Handovers`.
+    /// traffic.
     Fence { region: String, epoch: u64 },
     /// Requests the status of the leaders of these tables that have stopped writing for the move that began at `epoch`.
-    /// Requires `Feature::TableRoutes`.
     FenceTables { tables: Vec<u64>, epoch: u64, target: String },
-    /// Requests the status of the leaders that have no parked changes. Requires `Feature::Handovers`.
+    /// Requests the status of the leaders that have no parked changes.
     Merged,
-    /// Requests the progress of the receiver's execution of an operation. Requires `Feature::Fencing`.
+    /// Requests the progress of the receiver's execution of an operation.
     Execution { tag: u64 },
-    /// Adds replicas in `region` for these tables of the receiver's region, or for all of them. Requires
-    /// `Feature::Fencing`.
+    /// Adds replicas in `region` for these tables of the receiver's region, or for all of them.
     Fill { region: String, tables: Option<Vec<String>> },
-    /// As `FenceTables`, with an epoch for each table. Requires `Feature::Takeovers`.
+    /// As `FenceTables`, with an epoch for each table.
     FenceEpochs { epochs: BTreeMap<u64, u64>, target: String },
-    /// Requests the currency of the receiver's region, for a node of `region`. From `CURRENCY_REPORTS` on.
+    /// Requests the currency of the receiver's region, for a node of `region`.
     Currency { region: String },
 }
 
@@ -113,7 +109,6 @@ pub struct RosterEntry {
 pub enum Findings {
     Conflicts,
     Stranded,
-    /// Requires `Feature::Rewind`.
     Missed,
 }
 
@@ -128,8 +123,8 @@ pub enum RegionsResponse {
     Clock(u64),
     #[serde(rename = "Standing")]
     ReplicationStatus(Box<ReplicationStatus>),
-    /// To `Roster`: its timestamp counts towards RPO limits, except those of the paused tables. Sent from
-    /// `HANDOVERS` on. `Done` accepts the update without renewing any limit.
+    /// To `Roster`: its timestamp counts towards RPO limits, except those of the paused tables.
+    /// `Done` accepts the update without renewing any limit.
     RosterAcknowledged {
         paused: Vec<u64>,
     },
@@ -215,7 +210,6 @@ pub struct RemoteTable {
     pub table: u64,
     /// Whether the table is protected against deletion.
     pub is_protected: bool,
-    /// Absent before release 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -248,13 +242,13 @@ pub struct ReplicationStatus {
     /// The node's replicas of strong partitions, which appear in no other field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub strong: Vec<StrongStatus>,
-    /// The revision of the global state that the catalog has followed. Requires `Feature::Fencing`, as does `deleting`.
+    /// The revision of the global state that the catalog has followed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub followed: Option<u64>,
     /// The tables that the catalog is deleting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleting: Vec<u64>,
-    /// The changes that the node cannot merge yet. Absent before release 0.6.0.
+    /// The changes that the node cannot merge yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parked: Vec<ParkedStatus>,
 }
@@ -282,8 +276,7 @@ pub struct StrongStatus {
     /// The version of the table's global record whose time to live the replica has applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_version: Option<u64>,
-    /// Whether the replica knows no voters, or so many of them were removed that the rest are no majority. Absent before
-    /// release 0.6.0.
+    /// Whether the replica knows no voters, or so many of them were removed that the rest are no majority.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unelectable: bool,
 }
@@ -303,11 +296,8 @@ pub struct LeaderStatus {
     pub position: u64,
     /// The last position before the partition's freeze, with the freeze's epoch.
     pub frozen_at: Option<(u64, u64)>,
-    /// What each region has acknowledged, by region number.
+    /// What each region has acknowledged, by region number. It omits the regions that are still being backfilled.
     pub acked: BTreeMap<u16, u64>,
-    /// The numbers of the regions that the leader is still backfilling, which `acked` omits.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub backfilling: Vec<u16>,
     /// Pairs of region numbers: a lost region, and a region to which all of its changes in this partition have been
     /// relayed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -318,7 +308,7 @@ pub struct LeaderStatus {
     /// The generations of the replicas to which `acked` refers; 0 for those that are absent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<u16, u64>,
-    /// The writes that clients have sent to this replica since it was opened. Absent before release 0.5.0.
+    /// The writes that clients have sent to this replica since it was opened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_writes: Option<u64>,
 }

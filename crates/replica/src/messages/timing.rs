@@ -1,7 +1,7 @@
 //! The envelope in which an item request carries its trace context, and its response the time that it took.
 //!
-//! It requires the peer protocol `REQUEST_TIMING`. A response has an envelope only if its request had one, and only such a
-//! response may be `Overloaded`.
+//! A response has an envelope only if its request had one, and only such a response may be `Overloaded`.
+//! Release 0.6.0 sends no envelope until it is connected to the receiver.
 
 use meridian_api::timing::Phases;
 use meridian_api::trace::TraceContext;

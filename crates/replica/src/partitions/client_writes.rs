@@ -5,9 +5,8 @@ use crate::partitions::hosting::HostedPartition;
 use crate::partitions::pipeline::{Reply, Work};
 use crate::refused::Refused;
 use meridian_api::timing;
-use meridian_base::{Change, JobToken};
 use meridian_partition::transact::{Transact, TransactResponse};
-use meridian_partition::{Replicated, Write, WriteOutcome};
+use meridian_partition::{Write, WriteOutcome};
 use meridian_runtime as rt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -20,16 +19,6 @@ impl HostedPartition {
         guard: Option<Guard>,
     ) -> Result<WriteOutcome, Refused> {
         self.ask_for_client(guard, |reply| Work::Write(write, reply)).await
-    }
-
-    /// Merges the items of a restore, unless the partition has fenced its token.
-    pub async fn restore(
-        &self,
-        changes: Vec<Change>,
-        token: JobToken,
-    ) -> Result<Vec<Replicated>, Refused> {
-        let guard = Guard { job: Some(token), ..Guard::default() };
-        self.ask(|reply| Work::Replicated(changes, false, None, reply).guarded(Some(guard))).await
     }
 
     /// Only the first step of a transaction is guarded, and can expire.

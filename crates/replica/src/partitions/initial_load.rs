@@ -7,7 +7,7 @@
 //!
 //! - Until a replica has caught up once after its table began to serve, it catches up before each read, and does
 //!   not sleep.
-//! - From `Feature::LoadMarkers` on, a [`load_marker`] keeps that true across restarts and splits. A replica of a table
+//! - A [`load_marker`] keeps that true across restarts and splits. A replica of a table
 //!   that had no initial load gets none, so it needs no quorum after a restart.
 //!
 //! Tested by `cluster_tests/tables/reads.rs`, and by the property `complete-replicas` of the cluster simulation.
@@ -61,13 +61,9 @@ impl InitialLoad {
         }
     }
 
-    /// Returns whether a replica may lack the load, and stores that if `stores_marker` is set. It may block, and must
+    /// Returns whether a replica may lack the load, and stores that. It may block, and must
     /// be called before the replica is rebuilt or its group is opened.
-    pub fn check(
-        self,
-        replica: &PartitionReplica,
-        stores_marker: bool,
-    ) -> Result<bool, PartitionError> {
+    pub fn check(self, replica: &PartitionReplica) -> Result<bool, PartitionError> {
         let engine = replica.engine().as_ref();
         let partition = replica.spec().partition;
         if load_marker::exists(engine, partition)? {
@@ -78,7 +74,7 @@ impl InitialLoad {
             InitialLoad::Running => true,
             InitialLoad::Ended => replica.applied().is_none(),
         };
-        if may_lack && stores_marker {
+        if may_lack {
             load_marker::store(engine, partition)?;
         }
         Ok(may_lack)

@@ -40,7 +40,6 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use held_notes::HeldNotes;
 use meridian_base::{CLOCK_SKEW_MS_MAX, Clock, Hlc, Incarnation, Sequence};
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_partition::evaluator::STEP_BYTES;
 use meridian_partition::{Command, Evaluated, Evaluator, Header, PartitionError};
 use meridian_raft::network::Deferral;
@@ -85,8 +84,6 @@ pub struct PipelineOptions {
     pub rpo_gate: Arc<RpoGate>,
     pub parked_hold: Arc<ParkedHold>,
     pub pacing: Arc<Pacing>,
-    /// Returns the cluster's current feature level.
-    pub feature_level: Box<dyn Fn() -> FeatureLevel + Send + Sync>,
 }
 
 /// Starts a pipeline, which ends when all senders of its queue have been dropped.
@@ -411,7 +408,6 @@ impl Pipeline {
         self.batching.yield_for_batching().await;
         let version_limit = self.options.rpo_gate.version_limit_at(self.options.clock.now_ms());
         self.options.evaluator.set_version_limit(version_limit);
-        self.follow_feature_level();
         let mut next = Some(first);
         let mut taken = 0;
         let mut writes = 0;
@@ -443,22 +439,10 @@ impl Pipeline {
         settings.apply_to(&mut self.options.evaluator, &self.options.rpo_gate);
     }
 
-    fn follow_feature_level(&mut self) {
-        let level = (self.options.feature_level)();
-        let evaluator = &mut self.options.evaluator;
-        evaluator.set_reserves_versions(level.allows(Feature::ReservedVersions));
-        evaluator.set_records_missed_writes(level.allows(Feature::Rewind));
-        evaluator.set_keys_source_positions(level.allows(Feature::SourcePositions));
-    }
-
     fn commit_deferral(&self) -> Deferral {
-        match (self.options.feature_level)() {
-            // The children of a split have no quorum until the followers have applied the seal.
-            _ if self.options.evaluator.marks().seal.is_some() => Deferral::None,
-            level if level.allows(Feature::HeartbeatCommits) => Deferral::Heartbeat,
-            level if level.allows(Feature::DeferredCommitNotices) => Deferral::Timer,
-            _ => Deferral::None,
-        }
+        // The children of a split have no quorum until the followers have applied the seal.
+        let is_sealed = self.options.evaluator.marks().seal.is_some();
+        if is_sealed { Deferral::None } else { Deferral::Heartbeat }
     }
 
     async fn seal(&mut self) {

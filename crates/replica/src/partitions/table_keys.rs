@@ -11,7 +11,6 @@
 
 use crate::context::NodeContext;
 use meridian_base::{GroupId, LogIndex, NodeId};
-use meridian_control::feature_level::Feature;
 use meridian_control::key_name;
 use meridian_control::region::{Catalog, PartitionRecord, RegionState, TableRecord};
 use meridian_partition::layout;
@@ -27,7 +26,7 @@ pub struct TableKeys {
     /// The number of each name's data key. It is empty if the node stores nothing on disk.
     numbers: BTreeMap<String, u32>,
     /// The setting `require_named_keys`.
-    are_required: Option<bool>,
+    are_required: bool,
     followed: Mutex<Followed>,
 }
 
@@ -92,8 +91,7 @@ pub fn key_mismatch(node: &NodeContext, table: &TableRecord) -> Option<KeyMismat
         }
     }
     if nodes.is_empty() {
-        let are_reported = node.feature_level().allows(Feature::KeyReports);
-        return (is_unconfirmed && are_reported).then_some(KeyMismatch::Unconfirmed);
+        return is_unconfirmed.then_some(KeyMismatch::Unconfirmed);
     }
     Some(if is_expected {
         KeyMismatch::Missing { name, nodes }
@@ -120,14 +118,14 @@ impl TableKeys {
     pub fn new(
         names: Vec<String>,
         numbers: BTreeMap<String, u32>,
-        are_required: Option<bool>,
+        are_required: bool,
     ) -> TableKeys {
         TableKeys { names, numbers, are_required, followed: Mutex::default() }
     }
 
     /// Whether the API refuses a key that would have no effect.
-    pub fn are_required(&self, node: &NodeContext) -> bool {
-        self.are_required.unwrap_or_else(|| node.control.global_state().has_safe_defaults())
+    pub fn are_required(&self) -> bool {
+        self.are_required
     }
 
     pub fn names(&self) -> &[String] {

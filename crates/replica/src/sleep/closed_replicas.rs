@@ -274,7 +274,7 @@ impl SleepingPartition {
 }
 
 /// Whether a consumer needs regular confirmation that a partition is still sleeping.
-pub fn needs_liveness_rounds(consumer: &Consumer) -> bool {
+fn needs_liveness_rounds(consumer: &Consumer) -> bool {
     matches!(consumer, Consumer::Region(_) | Consumer::Archive)
 }
 

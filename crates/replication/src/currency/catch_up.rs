@@ -11,13 +11,10 @@ use crate::errors::ProofError;
 use crate::failover::handover_proof::Proof;
 use futures_util::future::join_all;
 use meridian_base::{NodeId, TableId};
-use meridian_control::feature_level::Feature;
-use meridian_control::global::GlobalState;
 use meridian_replica::currency::origins_of;
 use meridian_replica::messages::regions::{CurrencyReport, RegionsRequest, RegionsResponse};
 use meridian_replica::tasks::task::Task;
 use meridian_runtime as rt;
-use meridian_transport::CURRENCY_REPORTS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,8 +75,7 @@ async fn collect_reports(replication: &Replication) -> (Reports, Vec<CurrencyRep
         let reachable = nodes.filter(|id| *id != node.id() && is_reachable(node, *id));
         asked.extend(reachable.map(|id| (id, region)));
     }
-    let responses =
-        join_all(asked.iter().map(|(id, region)| ask(replication, &global, *id, region))).await;
+    let responses = join_all(asked.iter().map(|(id, _)| ask(replication, *id))).await;
     let mut reports = Reports { asked_at, ..Reports::default() };
     let mut earlier_peers = Vec::new();
     for ((id, region), response) in asked.into_iter().zip(responses) {
@@ -96,19 +92,8 @@ async fn collect_reports(replication: &Replication) -> (Reports, Vec<CurrencyRep
     (reports, earlier_peers)
 }
 
-async fn ask(
-    replication: &Replication,
-    global: &GlobalState,
-    peer: NodeId,
-    region: &str,
-) -> Option<CurrencyReport> {
+async fn ask(replication: &Replication, peer: NodeId) -> Option<CurrencyReport> {
     let own = replication.regions.own_name();
-    if replication.node.peers.protocol(peer)? < CURRENCY_REPORTS {
-        // A node of an earlier release always serves. That proves nothing about this node's own region.
-        let takes_traffic = global.regions().get(region)?.takes_traffic();
-        let assumed = CurrencyReport { has_majority: true, takes_traffic, ..Default::default() };
-        return (region != own).then_some(assumed);
-    }
     let request = RegionsRequest::Currency { region: own.to_owned() };
     match rt::timeout(REPORT_TIMEOUT, replication.node.call_regions(peer, &request)).await {
         Ok(Ok(RegionsResponse::Currency(report))) => Some(report),
@@ -158,8 +143,6 @@ async fn attempt(
     let proof = Proof::new(replication, &global, own, timeout)?.for_tables(&tables);
     let proof = if wanted.needs_relays { proof } else { proof.without_relays() };
     proof.prove_delivered_from(&wanted.origin, &RegionsRequest::ReplicationStatus).await?;
-    if global.feature_level().allows(Feature::Handovers) {
-        proof.prove_merged().await?;
-    }
+    proof.prove_merged().await?;
     Ok(())
 }

@@ -1,6 +1,5 @@
 //! Fails back a region that has kept serving while the `auto` policy marked it Lost.
 
-use super::view::is_lost_automatically;
 use crate::context::Replication;
 use async_trait::async_trait;
 use meridian_control::global::operations::Kind;
@@ -23,7 +22,7 @@ impl AutomaticFailback {
     fn is_marked(&self) -> bool {
         let global = self.replication.node.control.global_state();
         let own = global.regions().get(self.replication.regions.own_name());
-        own.is_some_and(|own| is_lost_automatically(&self.replication.node, &global, own))
+        own.is_some_and(|own| own.automatic_loss.is_some())
     }
 
     /// A failback needs every region in service, so it would only fail while a gap is open.

@@ -3,7 +3,6 @@
 use super::rule::{Origin, View};
 use crate::context::Replication;
 use meridian_base::{GroupId, NodeId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{AutomaticLoss, GlobalState, RegionRecord, RegionStatus};
 use meridian_raft::Group;
 use meridian_replica::context::NodeContext;
@@ -115,44 +114,11 @@ fn is_excused(
     record: &RegionRecord,
 ) -> bool {
     match record.status {
-        RegionStatus::Lost => !may_be_unilateral(&replication.node, global, record),
+        // A single region, which may be the isolated one, can have marked it Lost.
+        RegionStatus::Lost => record.automatic_loss != Some(AutomaticLoss::OneRegion),
         RegionStatus::Evacuated => {
             !global.handover_sources(replication.regions.own_name()).contains(name)
         }
         RegionStatus::Active | RegionStatus::Draining { .. } | RegionStatus::Recovering => false,
     }
-}
-
-/// Whether a single region, which may be the isolated one, can have marked a region Lost.
-fn may_be_unilateral(node: &NodeContext, global: &GlobalState, record: &RegionRecord) -> bool {
-    if global.feature_level().allows(Feature::AutomaticLosses) {
-        return record.automatic_loss == Some(AutomaticLoss::OneRegion);
-    }
-    let voters = node.hosting.global().map(|group| group.status().voters).unwrap_or_default();
-    is_lost_automatically(node, global, record) && global.has_majority_in_one_region(&voters)
-}
-
-/// Whether a region is out of service because of the `auto` policy.
-pub fn is_lost_automatically(
-    node: &NodeContext,
-    global: &GlobalState,
-    record: &RegionRecord,
-) -> bool {
-    if global.feature_level().allows(Feature::AutomaticLosses) {
-        return record.automatic_loss.is_some();
-    }
-    infer_automatic_loss(node, global, record)
-}
-
-/// Below `Feature::AutomaticLosses`, the cluster does not record the cause of a loss. An automatic loss is then assumed
-/// wherever the `auto` policy applies, and while a drill has taken another region out of service as a possible standby.
-fn infer_automatic_loss(node: &NodeContext, global: &GlobalState, record: &RegionRecord) -> bool {
-    let claims = global.drills().lease.iter().flat_map(|lease| &lease.claims.regions);
-    let mut disrupted =
-        claims.filter(|(_, claim)| claim.disrupted).map(|(name, _)| name).peekable();
-    let is_other = |name: &String| global.regions().get(name).is_some_and(|it| it.id != record.id);
-    let has_standby = disrupted.peek().is_some() && disrupted.all(is_other);
-    (node.options.auto_fail_ms.is_some() || has_standby)
-        && matches!(record.status, RegionStatus::Lost | RegionStatus::Recovering)
-        && record.handover.evacuated_to.is_none()
 }

@@ -156,9 +156,7 @@ async fn mark_silent_regions_lost(node: &NodeContext, policy: &AutoPolicy) {
         );
         let mut command = global.automatic_loss(&region, epoch, &global_voters(node), now_ms);
         // The replacement may be leaving service, and the global group would count a region without tables instead.
-        if global.has_conditional_commands()
-            && let Some((name, replacement)) = global.replacement_region_for(&region)
-        {
+        if let Some((name, replacement)) = global.replacement_region_for(&region) {
             let expected = vec![Expected::Region { name: name.clone(), epoch: replacement.epoch }];
             command = Command::If { expected, commands: vec![command] };
         }
@@ -175,9 +173,7 @@ async fn replace_last_serving_region(replication: &Replication, policy: &AutoPol
     let last = silent.into_iter().find(|(region, _)| !global.standbys(region).is_empty());
     let Some((region, epoch)) = last else { return false };
     let Some(heard_ms) = global.last_heard_ms(&region) else { return false };
-    // Below `Feature::Fencing`, the replacement takes several log entries. It could be interrupted, and no operator
-    // would repeat it.
-    if !global.has_conditional_commands() {
+    if !global.is_supported() {
         return false;
     }
     let Some(standby) = replication.find_standby(&global, &region, heard_ms).await else {
@@ -199,9 +195,7 @@ async fn replace_last_serving_region(replication: &Replication, policy: &AutoPol
         "a majority of the other regions cannot reach the last serving region: marking it Lost, and reactivating a standby"
     );
     let loss = global.automatic_loss(&region, epoch, &global_voters(node), now_ms);
-    for command in global.reactivation_commands(&standby.name, loss, now_ms) {
-        propose(node, &command).await;
-    }
+    propose(node, &global.reactivation_command(&standby.name, loss, now_ms)).await;
     true
 }
 

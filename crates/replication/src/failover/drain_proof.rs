@@ -3,7 +3,6 @@
 use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::types::PartitionProof;
 use meridian_base::{PartitionId, Position, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, GlobalTable};
 use meridian_control::table::ReplicaStatus;
 use meridian_geo::{FrozenPartition, unmet_evacuation_conditions};
@@ -85,12 +84,7 @@ pub(super) fn prove_drain(
     for (partition, table) in
         replication_status.partitions.iter().filter(|(_, it)| !kept.contains(it))
     {
-        // A leader of release 0.3.0 or earlier does not renew the freeze of a replica that is being removed.
-        let status = global.table_by_id(*table).and_then(|known| known.status_in(region));
-        let is_renewed = global.feature_level().allows(Feature::Handovers);
-        let epoch_min =
-            if status == Some(ReplicaStatus::Deleting) && !is_renewed { 0 } else { epoch };
-        let frozen = prove_partition_drained(*partition, replication_status, epoch_min);
+        let frozen = prove_partition_drained(*partition, replication_status, epoch);
         let others = active.get(table).unwrap_or(&none);
         if others.is_empty() {
             return Err(Unproven::NoReplica(*table));

@@ -77,7 +77,7 @@ impl Replication {
             let is_legal = known.status.is_active()
                 && region != target
                 && record(&global, target)?.status.is_active();
-            if !is_legal || self.handover_obstacle().is_some() {
+            if !is_legal {
                 // If the move is not allowed, the global group refuses it and returns the reason.
                 return Ok((self.set_region_status(region, draining, epoch).await?, moved));
             }

@@ -271,8 +271,8 @@ impl Replication {
         }
     }
 
-    /// Moves the tables whose write region is Evacuated to the regions that replace it. From `Feature::Takeovers`, a
-    /// takeover does that.
+    /// Moves the tables whose write region is Evacuated to the regions that replace it. A takeover normally
+    /// has done that already.
     async fn move_kept_tables(&self, region: &str) -> Result<Vec<String>, AdminError> {
         let global = self.node.control.global_state();
         let mut moved = Vec::new();
@@ -353,21 +353,17 @@ impl Replication {
         }
         let awaited = self.await_parked(|it| delays_undo(it, region)).await;
         awaited.map_err(|parked| undo_refusal(region, &parked))?;
-        let mut epoch = known.epoch;
+        let epoch = known.epoch;
         let execution = self.start_execution();
         execution.report("undoing the drain");
-        if global.has_conditional_commands() {
-            let mut commands =
-                vec![Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch }];
-            if let Some(operation @ Operation { work: Work::Evacuate(work), ended: None, .. }) =
-                last
-            {
-                let aborted = Work::Evacuate(Evacuate { is_aborted: true, ..work.clone() });
-                commands.push(take_over(operation, &execution, Some(aborted)));
-            }
-            let interrupt = Command::If { expected: Vec::new(), commands };
-            epoch = new_epoch(admin_result(self.node.control.global(&interrupt).await)?, epoch);
+        let mut commands =
+            vec![Command::InterruptDrain { region: region.to_owned(), expected_epoch: epoch }];
+        if let Some(operation @ Operation { work: Work::Evacuate(work), ended: None, .. }) = last {
+            let aborted = Work::Evacuate(Evacuate { is_aborted: true, ..work.clone() });
+            commands.push(take_over(operation, &execution, Some(aborted)));
         }
+        let interrupt = Command::If { expected: Vec::new(), commands };
+        let epoch = new_epoch(admin_result(self.node.control.global(&interrupt).await)?, epoch);
         self.undo_drain(region, epoch).await
     }
 
@@ -375,10 +371,7 @@ impl Replication {
     async fn undo_drain(&self, region: &str, epoch: u64) -> Result<Evacuation, AdminError> {
         let attempt =
             Attempt { region, epoch, is_failback: false, catch_up: UNDO_CATCH_UP_TIMEOUT };
-        let handover = match self.handover_obstacle() {
-            None => self.hand_over(&attempt).await,
-            Some(reason) => Err(HandoverError::Unproven(reason)),
-        };
+        let handover = self.hand_over(&attempt).await;
         let (epoch, warning) = match handover {
             Ok(epoch) => (epoch, None),
             Err(HandoverError::Behind(reason) | HandoverError::Unproven(reason)) => {

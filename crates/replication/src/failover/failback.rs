@@ -5,8 +5,7 @@
 //! - The region becomes Active again only once the other regions have everything that it held when
 //!   the failback began, and it has everything that they had written by then. Only the forced failure of
 //!   the last Active region ends a failback earlier.
-//! - It ends with a handover. Without a proof the traffic stays, unless the operator forces it or the feature level
-//!   has no handovers.
+//! - It ends with a handover. Without a proof the traffic stays, unless the operator forces it.
 //! - Unless it is forced, it hides no table that has replaced one of the region's, and serves no outdated copy of a
 //!   table whose other regions are Lost.
 //! - The failback lists each write that only this region had, with its outcome, and the tables that
@@ -25,7 +24,6 @@ use crate::replication_status::RegionReplicationStatus;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{Failback, RegionState, StrandedTables};
 use meridian_base::{Hlc, PartitionId, Position, TableId, boxed};
-use meridian_control::global::RegionRecord;
 use meridian_control::global::operations::{self, Kind, Operation, Outcome, Work};
 use meridian_control::global::{Command, Expected, GlobalState, RegionStatus};
 use meridian_control::table::ReplicaStatus;
@@ -66,7 +64,6 @@ impl Replication {
         let mut failback = self.return_to_service(region, force).await?;
         let global = self.node.control.global_state();
         failback.displaced_tables = global.tables_displaced_from(region);
-        failback.warnings.extend(unrecorded_moves_warning(&global, region));
         Ok(failback)
     }
 
@@ -156,11 +153,7 @@ impl Replication {
         execution: &Execution,
     ) -> Result<Option<Failback>, AdminError> {
         let known = record(global, region)?;
-        if work.force
-            || !global.has_conditional_commands()
-            || !known.status.is_active()
-            || self.node.notices.is_abandoned(region)
-        {
+        if work.force || !known.status.is_active() || self.node.notices.is_abandoned(region) {
             return Ok(None);
         }
         self.await_mutual_catch_up(region, known.epoch, work.force, execution).await?;
@@ -174,7 +167,7 @@ impl Replication {
         report.unchanged = true;
         report.warnings.push(format!(
             "nothing was changed, because {region} is Active and no router reports having left it; this is the outcome \
-             of its previous failback, if any. Routers before 0.4.0 do not report that, and return with --force"
+             of its previous failback, if any"
         ));
         Ok((is_current && !has_new_writes && !self.node.notices.is_abandoned(region))
             .then_some(report))
@@ -275,13 +268,6 @@ impl Replication {
         force: bool,
     ) -> Result<(u64, Option<String>), AdminError> {
         let attempt = Attempt { region, epoch, is_failback: true, catch_up: CATCH_UP_TIMEOUT };
-        if let Some(reason) = self.handover_obstacle() {
-            let warning = report_unproven(region, &reason);
-            return Ok((
-                self.set_region_status(region, RegionStatus::Active, epoch).await?,
-                Some(warning),
-            ));
-        }
         let mut attempts = 1;
         let reason = loop {
             match self.hand_over(&attempt).await {
@@ -331,9 +317,6 @@ impl Replication {
                 "{region} is being drained: abort the evacuation, or wait until it ends"
             )));
         }
-        if !global.has_conditional_commands() {
-            return self.begin_recovery_unconditionally(region, known).await;
-        }
         let epoch = known.epoch;
         let mut commands = Vec::new();
         // An Active region keeps its status, because marking it Lost would move its remaining routers without a proof.
@@ -347,28 +330,6 @@ impl Replication {
         let expected = vec![Expected::Region { name: region.to_owned(), epoch }];
         let done = self.node.control.global(&Command::If { expected, commands }).await;
         Ok(new_epoch(admin_result(done)?, epoch))
-    }
-
-    /// The procedure below `Feature::Fencing`, which records no operation and commits each status separately.
-    async fn begin_recovery_unconditionally(
-        &self,
-        region: &str,
-        known: &RegionRecord,
-    ) -> Result<u64, AdminError> {
-        let statuses = match known.status {
-            RegionStatus::Recovering | RegionStatus::Draining { .. } => vec![],
-            // Only Recovering advances `restored_ms`, for which the routers that abandoned the region wait.
-            RegionStatus::Active => vec![RegionStatus::Lost, RegionStatus::Recovering],
-            RegionStatus::Lost | RegionStatus::Evacuated => vec![RegionStatus::Recovering],
-        };
-        let moves = statuses.into_iter().zip(known.epoch..);
-        let commands: Vec<_> =
-            moves.map(|(to, epoch)| self.move_command(region, to, epoch)).collect();
-        let mut epoch = known.epoch;
-        for command in commands {
-            epoch = new_epoch(admin_result(self.node.control.global(&command).await)?, epoch);
-        }
-        Ok(epoch)
     }
 
     /// Waits until replication has caught up in both directions.
@@ -472,27 +433,6 @@ impl Replication {
     }
 }
 
-/// A warning about the tables whose write region may have been moved away from `region`, for a cluster that does not
-/// record such moves.
-fn unrecorded_moves_warning(global: &GlobalState, region: &str) -> Option<String> {
-    if global.supports_former_write_regions() {
-        return None;
-    }
-    let written_elsewhere = global.tables_of(region).filter(|(_, table, own)| {
-        own.status == ReplicaStatus::Active
-            && table.write_region.region.as_ref().is_some_and(|writer| writer != region)
-    });
-    let names: Vec<&str> = written_elsewhere.map(|(name, ..)| name.as_str()).collect();
-    if names.is_empty() {
-        return None;
-    }
-    Some(format!(
-        "below feature level 5, the cluster does not record which write regions a failover moved. If {region} was the \
-         write region of these tables, return them with `meridian admin table move {} --to {region}`",
-        names.join(",")
-    ))
-}
-
 fn last_failback<'g>(
     global: &'g GlobalState,
     region: &str,
@@ -510,7 +450,7 @@ fn stale_catalog_reason(
     region: &str,
     status: &RegionReplicationStatus,
 ) -> Option<String> {
-    if global.has_conditional_commands() && !global.has_assigned_revision(status.followed) {
+    if !global.has_assigned_revision(status.followed) {
         return Some("its catalog does not follow the current global group yet".to_owned());
     }
     if let Some((name, ..)) = global.tables_of(region).find(|(_, table, own)| {

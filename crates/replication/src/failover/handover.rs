@@ -16,7 +16,6 @@ use futures_util::future::try_join;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::{HandedOver, HandoverOutcome};
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Operation;
 use meridian_control::global::{Command, Completion, Done, Refusal, RegionStatus};
 use meridian_replica::errors::{admin_result, unavailable_error};
@@ -85,11 +84,6 @@ pub(super) fn outcome_of(warning: Option<&str>) -> HandoverOutcome {
 }
 
 impl Replication {
-    /// The reason why the cluster's feature level has no handovers, or `None` if it has them.
-    pub(super) fn handover_obstacle(&self) -> Option<String> {
-        self.node.feature_level().require(Feature::Handovers).err().map(|error| error.to_string())
-    }
-
     /// Hands traffic over to an Active region, for a router whose fencing token is `token`.
     #[boxed]
     pub async fn hand_over_to_preferred(
@@ -98,9 +92,6 @@ impl Replication {
         token: u64,
     ) -> Result<HandedOver, AdminError> {
         self.confirm_global().await;
-        if let Some(reason) = self.handover_obstacle() {
-            return Err(AdminError::Refused(reason));
-        }
         let is_released = || {
             let completed = record(&self.node.control.global_state(), region)?.handover.completed;
             Ok::<_, AdminError>(completed.is_some_and(|completed| completed.epoch >= token))

@@ -173,8 +173,7 @@ fn is_after_failback(written_ms: u64, found_ms: u64, since_ms: u64) -> bool {
 }
 
 /// Whether a write is among the first of the traffic that returned at `returned_ms`. A region that receives it before
-/// it learns of that return records it as late if no fence has announced the return, as in a forced failback, or if
-/// its release precedes 0.6.0.
+/// it learns of that return records it as late if no fence has announced the return, as in a forced failback.
 fn follows_return(written_ms: u64, found_ms: u64, returned_ms: u64) -> bool {
     let propagation = returned_ms..=returned_ms.saturating_add(FAILBACK_PROPAGATION_MS_MAX);
     written_ms >= returned_ms && propagation.contains(&found_ms)

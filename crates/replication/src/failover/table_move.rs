@@ -17,7 +17,6 @@ use futures_util::future::try_join_all;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::TablesMoved;
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::{Kind, Operation, Outcome, TableMove, Work};
 use meridian_control::global::{Command, Expected, GlobalState, GlobalTable, Refusal};
 use meridian_control::table::ReplicaStatus;
@@ -74,7 +73,7 @@ enum Purpose {
 }
 
 impl Replication {
-    /// The current global state, if the cluster can change the routes of `tables`.
+    /// The current global state, for a change of the routes of `tables`.
     pub async fn state_for_routes(
         &self,
         tables: &[String],
@@ -82,18 +81,7 @@ impl Replication {
         if tables.is_empty() {
             return Err(AdminError::Invalid("`tables` must name at least one table".to_owned()));
         }
-        self.confirmed_state_with(Feature::TableRoutes).await
-    }
-
-    /// The current global state, for a command that needs a feature.
-    pub async fn confirmed_state_with(
-        &self,
-        feature: Feature,
-    ) -> Result<std::sync::Arc<GlobalState>, AdminError> {
-        let global = self.confirmed_state().await?;
-        let allowed = global.feature_level().require(feature);
-        allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
-        Ok(global)
+        self.confirmed_state().await
     }
 
     /// The current global state, for a command that has changed nothing yet.
@@ -127,13 +115,10 @@ impl Replication {
     }
 
     /// Moves the tables that a failover or an evacuation took from an Active region back to it, and returns their
-    /// names. They move together or not at all. Below feature level 5, such tables are not recorded.
+    /// names. They move together or not at all.
     #[boxed]
     pub async fn return_write_regions(&self, region: &str) -> Result<Vec<String>, AdminError> {
-        if !self.node.control.global_state().supports_former_write_regions() {
-            return Ok(Vec::new());
-        }
-        let global = self.confirmed_state_with(Feature::FormerWriteRegions).await?;
+        let global = self.confirmed_state().await?;
         let tables = global.tables_displaced_from(region);
         if tables.is_empty() {
             return Ok(tables);
@@ -151,8 +136,7 @@ impl Replication {
         let mut took_ms = None;
         for _ in 0..ATTEMPTS_MAX {
             let global = self.state_for_routes(&tables).await?;
-            let is_temporary =
-                purpose == Purpose::Evacuation && global.supports_former_write_regions();
+            let is_temporary = purpose == Purpose::Evacuation;
             let mut work = TableMove { tables: BTreeSet::new(), to: to.clone(), is_temporary };
             for name in &tables {
                 let table = global.routable_table(name, to.as_deref()).map_err(route_error)?;
@@ -227,7 +211,7 @@ impl Replication {
     /// Cancels a move, even if another executor takes it over meanwhile.
     pub async fn cancel_move(&self, id: u64) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS_MAX {
-            let global = self.confirmed_state_with(Feature::TableRoutes).await?;
+            let global = self.confirmed_state().await?;
             let Some(record) = global.operations().iter().find(|it| it.id == id) else { break };
             match record.ended {
                 None => {}

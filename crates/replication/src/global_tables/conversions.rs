@@ -13,7 +13,6 @@
 use crate::context::Replication;
 use meridian_admin::backend::AdminError;
 use meridian_base::{GroupId, PartitionId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{self, GlobalState, StrongChange};
 use meridian_control::planner::Observed;
 use meridian_control::region::{self, RegionState, StrongCommand, TableRecord};
@@ -203,7 +202,7 @@ impl Replication {
         table: &TableRecord,
         strong: &Strong,
     ) -> Result<(), AdminError> {
-        let global = self.confirmed_state_with(Feature::ConversionChanges).await?;
+        let global = self.confirmed_state().await?;
         // A group that shrinks after this check grows again, as in a conversion.
         let state = self.node.control.region_state();
         let members = state.changing_together(table);
@@ -240,7 +239,7 @@ impl Replication {
     }
 }
 
-/// A single command stays as it is, because feature level 2 has no conditional commands.
+/// Combines commands into one that applies all of them or none.
 pub(super) fn atomically(commands: Vec<global::Command>) -> global::Command {
     match <[global::Command; 1]>::try_from(commands) {
         Ok([command]) => command,

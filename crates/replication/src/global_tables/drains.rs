@@ -11,7 +11,6 @@
 
 use futures_util::future::join_all;
 use meridian_base::{PartitionId, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::GlobalState;
 use meridian_control::region::{PartitionRecord, RegionState};
 use meridian_control::strong::Phase;
@@ -109,9 +108,6 @@ impl Drains {
         id: TableId,
         next_placement: fn(Placement) -> Placement,
     ) -> bool {
-        if !node.feature_level().allows(Feature::StrongTransactions) {
-            return true;
-        }
         let Some(table) = state.table_by_id(id) else { return false };
         let Some(strong) = table.strong().filter(|_| !table.has_split_in_progress()) else {
             return false;

@@ -9,7 +9,6 @@
 use crate::context::Replication;
 use crate::failover::takeover::is_takeover;
 use meridian_api::backend::{BackendError, ChangeError};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{
     self, Command as GlobalCommand, GlobalState, GlobalTable, ProgressInheritance, SettingsCommand,
 };
@@ -47,7 +46,7 @@ impl Replication {
     }
 
     /// Transfers all of these regional tables to the global group, or none. The group creates their records with
-    /// the commands. Several tables require `Feature::OrdinaryStrongTables`.
+    /// the commands.
     pub(super) async fn make_global(
         &self,
         tables: &[&TableRecord],
@@ -64,13 +63,7 @@ impl Replication {
         {
             return self.change_record(table, commands).await;
         }
-        // Without fencing the commands commit one by one, and a refusal would leave a record without other replicas.
         global.dry_run(&commands)?;
-        if let [table] = tables
-            && !global.has_conditional_commands()
-        {
-            return self.change_record(table, commands).await;
-        }
         let is_first = self.share(tables, &global, commands.clone()).await?;
         let mut is_granted = is_first;
         for table in tables {
@@ -101,16 +94,8 @@ impl Replication {
         commands: Vec<GlobalCommand>,
     ) -> Result<bool, ChangeError> {
         let decided = global.last_decided_share(&self.node.options.region);
-        let mut share = match tables {
-            // Unlike `ShareTogether`, this form does not notice a concurrent change of the definition.
-            [table] if !global.feature_level().allows(Feature::OrdinaryStrongTables) => {
-                Command::Share { table: table.id, decided, commands }
-            }
-            _ => {
-                let tables = tables.iter().map(|table| table.id).collect();
-                Command::ShareTogether { tables, decided, commands }
-            }
-        };
+        let ids = tables.iter().map(|table| table.id).collect();
+        let mut share = Command::ShareTogether { tables: ids, decided, commands };
         for table in tables {
             self.await_release(table, global).await?;
             share = share.only_for(table);
@@ -151,9 +136,6 @@ impl Replication {
         table: &TableRecord,
         commands: Vec<GlobalCommand>,
     ) -> Result<(), ChangeError> {
-        if !self.node.control.global_state().has_conditional_commands() {
-            return self.change_record_unconditionally(table, &commands).await;
-        }
         // A client's request depends on no proof, so it may be proposed again for a later version.
         for _ in 0..STALE_ATTEMPTS {
             let global = self.node.control.global_state();
@@ -170,24 +152,6 @@ impl Replication {
             }
         }
         Err(unavailable_error(false))
-    }
-
-    /// The procedure below `Feature::Fencing`, which commits each command separately.
-    async fn change_record_unconditionally(
-        &self,
-        table: &TableRecord,
-        commands: &[GlobalCommand],
-    ) -> Result<(), ChangeError> {
-        for command in commands {
-            match self.node.change_globally(command).await {
-                // A concurrent request has already created the record of the same table.
-                Err(ChangeError::Global(global::Refusal::TableExists { table: id }))
-                    if id == table.id
-                        && matches!(command, GlobalCommand::CreateGlobalTable { .. }) => {}
-                done => done?,
-            }
-        }
-        self.sync_catalog(table).await
     }
 
     /// Makes a table regional again whose other replicas have failed or are being removed.
@@ -221,9 +185,7 @@ impl Replication {
         let global = self.node.control.global_state();
         let Some(known) = record_of(&global, table) else { return Ok(()) };
         let snapshot = known.snapshot();
-        if global.supports_takeovers()
-            && is_takeover(&self.node.control.region_state(), table.id, &snapshot)
-        {
+        if is_takeover(&self.node.control.region_state(), table.id, &snapshot) {
             // Only the region's leader has the proof.
             return self.await_table(table, |it| it.sharing.revision >= known.version).await;
         }

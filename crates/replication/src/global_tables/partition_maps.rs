@@ -9,7 +9,6 @@
 
 use futures_util::future::join_all;
 use meridian_base::{TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, PartitionMap, SplitCommand, StrongBegin};
 use meridian_control::table::GlobalSnapshot;
 use meridian_replica::context::NodeContext;
@@ -101,9 +100,6 @@ pub(super) async fn map_to_join(
     table: TableId,
     shared: &GlobalSnapshot,
 ) -> MapResult {
-    if !node.feature_level().allows(Feature::StrongSplits) {
-        return Ok(None);
-    }
     let mut result = Ok(None);
     for other in other_maps(node, table, shared).await {
         match other {

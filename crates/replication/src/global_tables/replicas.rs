@@ -3,8 +3,7 @@
 //!
 //! # Invariants
 //!
-//! - Below `Feature::Fencing`, and for strong tables, nothing is created or deleted, and no RPO limit is changed, unless
-//!   the global state and then the region state were confirmed as current.
+//! - No step of a strong table is taken unless the global state and then the region state were confirmed as current.
 //! - A command that changes or deletes a table is proposed only in the term in which it was planned.
 
 use crate::context::Replication;
@@ -46,7 +45,7 @@ pub async fn step(replication: &Replication, term: u64) -> bool {
     let node = &replication.node;
     let mut global = node.control.global_state();
     let mut state = node.control.region_state();
-    if state.region().is_none() || global.cluster().is_none() {
+    if state.region().is_none() || global.cluster().is_none() || !global.is_supported() {
         return false;
     }
     if take_over(replication, &global, &state, term).await {
@@ -63,7 +62,7 @@ pub async fn step(replication: &Replication, term: u64) -> bool {
     proven.regional = drains.ready_to_end(node, &state, &proven.regional);
     let now_ms = node.options.clock.now_ms();
     let mut steps = replica_steps(&global, &state, &proven, now_ms);
-    if steps.iter().any(|step| needs_confirmation(step, &global, &state)) {
+    if steps.iter().any(needs_confirmation) {
         if !replication.confirm_global().await {
             return false;
         }
@@ -91,7 +90,7 @@ pub async fn step(replication: &Replication, term: u64) -> bool {
         {
             continue;
         }
-        if takeover_of(&step, &global, &state).is_none() {
+        if takeover_of(&step, &state).is_none() {
             execute(node, step, &global, &state, term).await;
         }
     }
@@ -146,16 +145,14 @@ fn is_activation(step: &ReplicaStep) -> bool {
 }
 
 /// The table whose replica would start to serve with this step, if that needs a proof.
-fn takeover_of<'s>(
-    step: &ReplicaStep,
-    global: &GlobalState,
-    state: &'s RegionState,
-) -> Option<&'s TableRecord> {
+fn takeover_of<'s>(step: &ReplicaStep, state: &'s RegionState) -> Option<&'s TableRecord> {
     let ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) = step else {
         return None;
     };
-    let is_due = global.supports_takeovers() && takeover::is_takeover(state, *table, next);
-    state.table_by_id(*table).filter(|_| is_due)
+    if !takeover::is_takeover(state, *table, next) {
+        return None;
+    }
+    state.table_by_id(*table)
 }
 
 /// Completes the takeovers of the replicas that the global group has activated. Returns whether there were any.
@@ -174,7 +171,7 @@ async fn take_over(
         &ReadyReplicas::default(),
         replication.node.options.clock.now_ms(),
     );
-    let due = steps.into_iter().filter_map(|step| Some((takeover_of(&step, global, state)?, step)));
+    let due = steps.into_iter().filter_map(|step| Some((takeover_of(&step, state)?, step)));
     let mut due: Vec<_> = due.collect();
     if due.is_empty() {
         return false;
@@ -194,32 +191,12 @@ async fn take_over(
     true
 }
 
-fn needs_confirmation(step: &ReplicaStep, global: &GlobalState, state: &RegionState) -> bool {
+fn needs_confirmation(step: &ReplicaStep) -> bool {
     match step {
         ReplicaStep::Region(Command::Strong(_))
         | ReplicaStep::Global(GlobalCommand::Strong { .. }) => true,
-        ReplicaStep::Region(Command::SetGlobal { global: Some(next), .. })
-            if next.strong.is_some() =>
-        {
-            true
-        }
-        _ if global.has_conditional_commands() => false,
-        ReplicaStep::Create { .. } => true,
-        // A previous leader of the region may have known a newer global state.
-        ReplicaStep::Region(Command::SetGlobal { table, global: Some(next) }) => {
-            let known = state.table_by_id(*table).and_then(|table| table.global.as_ref());
-            known.is_some_and(|known| next.version < known.version)
-                || next.rpo_limit != known.and_then(|known| known.rpo_limit)
-        }
-        ReplicaStep::Region(command) => {
-            matches!(command, Command::DeleteTable { .. } | Command::SetGlobal { global: None, .. })
-        }
-        ReplicaStep::Global(command) => matches!(
-            command,
-            GlobalCommand::AddReplica { .. }
-                | GlobalCommand::RemoveReplica { .. }
-                | GlobalCommand::ReplicaRemoved { .. }
-        ),
+        ReplicaStep::Region(Command::SetGlobal { global: Some(next), .. }) => next.strong.is_some(),
+        ReplicaStep::Create { .. } | ReplicaStep::Region(_) | ReplicaStep::Global(_) => false,
     }
 }
 
@@ -315,11 +292,11 @@ async fn backfilled_replicas(replication: &Replication, global: &GlobalState) ->
                 && !replication.regions.pauses.is_paused(table.table, source.id.number)
                 && replication_status.parked_delay_ms(table.table, source.id.number).is_none()
         };
-        if sources.is_empty() && global.supports_takeovers() || !sources.iter().all(has_delivered) {
+        if sources.is_empty() || !sources.iter().all(has_delivered) {
             continue;
         }
         // A node may still remember an announcement to an earlier generation, so the senders must confirm it.
-        for (name, _) in sources.into_iter().filter(|_| global.has_conditional_commands()) {
+        for (name, _) in sources {
             if !senders.contains_key(name) {
                 senders.insert(name, replication.status_of_tables(name, tables.clone()).await);
             }
@@ -388,7 +365,7 @@ async fn drained_replicas(
     };
     let mut proofs: Proofs = removing.into_iter().filter(|(table, _)| is_drained(table)).collect();
     if !proofs.is_empty() {
-        // Earlier releases acknowledged parked changes.
+        // A receiver may have acknowledged changes that it has stored as parked.
         for parked in replication.parked_changes().await.into_iter().filter(|it| it.origin == own) {
             proofs.remove(&parked.table);
         }

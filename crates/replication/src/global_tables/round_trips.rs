@@ -11,7 +11,6 @@
 use crate::context::Replication;
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, StrongChange};
 use meridian_control::strong::is_much_longer;
 use meridian_replica::tasks::leader_tasks::NextTick;
@@ -46,10 +45,7 @@ impl RegionTask for RoundTrips {
         let own = replication.node.options.region.as_str();
         let mut tables = Vec::new();
         for (name, table, strong) in global.strong_tables() {
-            if global.feature_level().allows(Feature::ConversionChanges)
-                && !strong.phase.is_ended()
-                && table.status_in(own).is_some()
-            {
+            if global.is_supported() && !strong.phase.is_ended() && table.status_in(own).is_some() {
                 let regions = global.regions().keys().filter(|region| *region != own);
                 let others: Vec<_> = regions.filter(|it| table.status_in(it).is_some()).collect();
                 tables.push((name, table.table, strong, others));

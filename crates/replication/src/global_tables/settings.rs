@@ -15,7 +15,7 @@ use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the feature level is checked.
+/// How often the task checks whether the global state has been replayed or a full pass is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often all tables are compared. A new global group may lack a copy, or may now have space for a copy that was too
 /// large.
@@ -45,7 +45,7 @@ impl RegionTask for SettingsCopier {
         let global = node.control.global_state();
         self.copied.take_if(|(_, since)| since.elapsed() >= FULL_PASS_INTERVAL);
         let known = self.copied.as_ref().map(|(known, _)| known);
-        if !global.supports_succession() || known.is_some_and(|known| Arc::ptr_eq(known, &state)) {
+        if !global.is_supported() || known.is_some_and(|known| Arc::ptr_eq(known, &state)) {
             return Ok(Some(POLL_INTERVAL));
         }
         let may_differ = |table: &TableRecord| {

@@ -9,7 +9,6 @@ use crate::context::Replication;
 use futures_util::future::join_all;
 use meridian_api::backend::{ChangeError, ReplicaChange};
 use meridian_base::{NodeId, PartitionId, TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, GlobalState, Refusal, SettingsCommand, StrongChange};
 use meridian_control::planner::Proofs;
 use meridian_control::region::RegionState;
@@ -49,8 +48,7 @@ fn together(tables: &[Arc<TableRecord>]) -> Vec<TableId> {
 }
 
 impl Replication {
-    /// Begins to convert all of these tables, or none. `offers` has the settings of their new replicas. Offers and
-    /// several tables require `Feature::OrdinaryStrongTables`.
+    /// Begins to convert all of these tables, or none. `offers` has the settings of their new replicas.
     #[boxed]
     pub async fn make_strong(
         &self,
@@ -58,9 +56,6 @@ impl Replication {
         others: OtherRegions,
         offers: BTreeMap<TableId, Vec<SettingsCommand>>,
     ) -> Result<(), ChangeError> {
-        if !self.node.feature_level().allows(Feature::StrongTables) {
-            return Err(Refusal::NotFinalized.into());
-        }
         for table in tables {
             if table.global.is_some() {
                 return Err(Refusal::TableExists { table: table.id }.into());
@@ -99,7 +94,7 @@ impl Replication {
             partitions: Vec::new(),
             phase: Phase::Shared,
             round: 0,
-            is_converting: self.node.feature_level().allows(Feature::ConversionChanges),
+            is_converting: true,
             together: together(tables),
         };
         let commands_of = |table: &TableRecord| {
@@ -175,16 +170,11 @@ impl Replication {
         Ok(())
     }
 
-    /// Makes this region the only one that has these strong tables: all of them, or none. Several tables require
-    /// `Feature::OrdinaryStrongTables`.
+    /// Makes this region the only one that has these strong tables: all of them, or none.
     #[boxed]
     pub async fn make_regional(&self, tables: &[Arc<TableRecord>]) -> Result<(), ChangeError> {
         let keeper = self.node.options.region.clone();
-        let change = if self.node.feature_level().allows(Feature::OrdinaryStrongTables) {
-            StrongChange::Revert { keeper: keeper.clone(), together: together(tables) }
-        } else {
-            StrongChange::Advance(Phase::Ending { keeper: keeper.clone() })
-        };
+        let change = StrongChange::Revert { keeper: keeper.clone(), together: together(tables) };
         let mut commands = Vec::new();
         for table in tables {
             let Some((global, strong)) = table.global.as_ref().zip(table.strong()) else {

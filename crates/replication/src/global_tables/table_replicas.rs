@@ -9,31 +9,21 @@
 //! Tested by `cluster_tests/membership/members.rs`.
 
 use crate::context::Replication;
-use crate::replication_status::RegionReplicationStatus;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use meridian_api::backend::{BackendError, ChangeError, ReplicaChange};
 use meridian_base::{TableId, boxed};
-use meridian_control::feature_level::Feature;
 use meridian_control::global;
 use meridian_control::global::{Command as GlobalCommand, GlobalTable, SettingsCommand};
 use meridian_control::region::{Refusal, TableRecord};
 use meridian_control::regional_settings::RegionalSettings;
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_replica::messages::control::{ControlRequest, ControlResponse, decode, encode};
-use meridian_replica::messages::regions::{
-    LeaderStatus, RegionsRequest, RegionsResponse, RemoteTable,
-};
-use meridian_runtime as rt;
-use meridian_transport::{CallError, Kind};
-use std::collections::BTreeSet;
+use meridian_replica::messages::regions::{RegionsRequest, RegionsResponse, RemoteTable};
+use meridian_transport::Kind;
 use std::time::Duration;
 
 /// How long a node of another region may take to respond.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the partitions may take to drop their cursors for a former replica.
-const FORGET_TIMEOUT: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The regions other than `region` whose replicas of a table are Creating or Active.
 fn remaining_regions<'t>(
@@ -57,7 +47,7 @@ impl Replication {
         self.change_replicas_with_offer(&table, changes, None).await
     }
 
-    /// Adds a replica that has these settings from its creation on. Requires `Feature::Protection`.
+    /// Adds a replica that has these settings from its creation on.
     #[boxed]
     pub async fn add_replica_with_settings(
         &self,
@@ -98,7 +88,7 @@ impl Replication {
                 at_ms,
             });
             let route = table.retainable_route();
-            if !route.is_empty() && global.feature_level().allows(Feature::RetainedRoutes) {
+            if !route.is_empty() {
                 let name = name.to_owned();
                 let region = self.node.options.region.clone();
                 commands.push(GlobalCommand::RestoreRoute { name, region, route });
@@ -141,11 +131,7 @@ impl Replication {
         if self.must_receive_pending_writes(name, table.id) {
             return Err(Refusal::InUse { status: TableStatus::Updating }.into());
         }
-        if self.node.has_conditional_commands() {
-            self.remove_global_record(table).await?;
-        } else {
-            self.forget_failed_replicas(name, table.id).await?;
-        }
+        self.remove_global_record(table).await?;
         self.node.delete_regional(table).await
     }
 
@@ -206,24 +192,6 @@ impl Replication {
         pause.map_or(Ok(()), |pause| Err(ChangeError::ReplicationPaused(pause.to_string())))
     }
 
-    /// Removes the replicas whose creation failed, so that a later table of the same name can have replicas.
-    async fn forget_failed_replicas(&self, name: &str, table: TableId) -> Result<(), ChangeError> {
-        let global = self.node.control.global_state();
-        let Some(known) = global.tables().get(name).filter(|known| known.table == table) else {
-            return Ok(());
-        };
-        let is_failed = |one: &global::Replica| one.status == ReplicaStatus::CreationFailed;
-        for (region, _) in known.replicas.iter().filter(|(_, one)| is_failed(one)) {
-            let name = name.to_owned();
-            let region = region.clone();
-            let at_ms = self.node.options.clock.now_ms();
-            self.node
-                .change_globally(&GlobalCommand::RemoveReplica { name, region, at_ms })
-                .await?;
-        }
-        Ok(())
-    }
-
     /// Begins the removal of this region's replica, which is deleted once the other regions have its writes.
     async fn remove_local_replica(&self, table: &TableRecord) -> Result<(), ChangeError> {
         let name = &table.name;
@@ -251,7 +219,8 @@ impl Replication {
         let (ReplicaChange::Create(region) | ReplicaChange::Delete(region)) = change;
         match change {
             ReplicaChange::Create(_) => {
-                self.await_former_replica_forgotten(name, table, region).await?
+                // The checks below and the caller need the current global state.
+                self.await_global_quorum().await?;
             }
             ReplicaChange::Delete(_) => self.check_not_paused(name, region)?,
         }
@@ -280,84 +249,7 @@ impl Replication {
         }
     }
 
-    /// Waits until no partition has a cursor for a former replica in `region`. Replication would resume from that
-    /// cursor, and the new replica would lack the changes that were sent to the former one.
-    async fn await_former_replica_forgotten(
-        &self,
-        name: &str,
-        table: TableId,
-        region: &str,
-    ) -> Result<(), ChangeError> {
-        if self.await_global_quorum().await?.has_conditional_commands() {
-            // The cursors of an earlier generation are never used.
-            return Ok(());
-        }
-        self.await_dropped_cursors(name, table, region).await
-    }
-
-    /// The procedure below `Feature::Fencing`, where replicas have no generations.
-    async fn await_dropped_cursors(
-        &self,
-        name: &str,
-        table: TableId,
-        region: &str,
-    ) -> Result<(), ChangeError> {
-        let deadline = rt::now() + FORGET_TIMEOUT;
-        loop {
-            let global = self.node.control.global_state();
-            let Some(record) = global.regions().get(region) else { return Ok(()) };
-            // A table with only one replica is regional, and has no global record.
-            let own = BTreeSet::from([self.node.options.region.clone()]);
-            let shared = global.tables().get(name);
-            let mut members = shared.map_or(own, |table| table.replicas.keys().cloned().collect());
-            members.remove(region);
-            // An unreachable region may still hold a cursor, but only if `region` had a replica before.
-            let is_former = shared.is_some_and(|it| {
-                it.former_replicas.contains(region) || it.replicas.contains_key(region)
-            });
-            if is_former
-                && let Some(silent) = members.iter().find(|it| !self.node.is_region_alive(it))
-            {
-                return Err(ChangeError::ReplicaUnreachable(silent.clone()));
-            }
-            let statuses = members.iter().map(|member| async move {
-                match is_former {
-                    true => self.confirmed_status_of_region(member).await,
-                    false => Some(self.status_of_tables(member, table..=table).await),
-                }
-            });
-            let statuses = join_all(statuses).await;
-            // A new global record starts without former replicas, so no cursor may precede it.
-            let has_cursor = |leader: &LeaderStatus| {
-                let mut numbers = leader.acked.keys().chain(&leader.backfilling);
-                numbers.any(|number| shared.is_none() || *number == record.id.number)
-            };
-            // A partition without a leader may still have a cursor.
-            let is_forgotten = |status: &RegionReplicationStatus| {
-                let all = status.partitions.iter().chain(&status.retired);
-                all.filter(|(_, of)| **of == table).all(|(id, _)| {
-                    // The pending children of a sealed partition are not listed yet.
-                    let hides_children = |leader: &LeaderStatus| {
-                        leader.is_sealed && !status.retired.contains_key(id)
-                    };
-                    status
-                        .led
-                        .get(id)
-                        .is_some_and(|leader| !has_cursor(leader) && !hides_children(leader))
-                })
-            };
-            if statuses.iter().all(|status| status.as_ref().is_some_and(is_forgotten)) {
-                return Ok(());
-            }
-            if rt::now() >= deadline {
-                return Err(Refusal::InUse { status: TableStatus::Updating }.into());
-            }
-            rt::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// The table with this name in another region, as one of its nodes reports it. Also `None` if only nodes of release
-    /// 0.1.0 respond, because they do not support the request.
+    /// The table with this name in another region, as one of its nodes reports it.
     pub(crate) async fn remote_table(
         &self,
         region: &str,
@@ -369,27 +261,17 @@ impl Replication {
         let global = self.node.control.global_state();
         let request = RegionsRequest::Table { name: name.to_owned() };
         let message = Bytes::from(encode(&ControlRequest::Regions(request)));
-        let mut response = Err(BackendError::Unavailable { maybe_applied: false });
         for (node, _) in
             global.nodes_of(region).filter(|(id, _)| self.node.peers.link(*id).connected)
         {
-            match self.node.peers.call(node, Kind::Control, message.clone(), REQUEST_TIMEOUT).await
+            let call = self.node.peers.call(node, Kind::Control, message.clone(), REQUEST_TIMEOUT);
+            if let Ok(bytes) = call.await
+                && let Ok(ControlResponse::Regions(RegionsResponse::Table(remote))) = decode(&bytes)
             {
-                Ok(bytes) => {
-                    if let Ok(ControlResponse::Regions(RegionsResponse::Table(remote))) =
-                        decode(&bytes)
-                    {
-                        return Ok(remote);
-                    }
-                }
-                // A later release refuses calls while it is starting, which says nothing about its tables.
-                Err(CallError::Refused(_)) if self.node.peers.protocol(node) == Some(1) => {
-                    response = Ok(None)
-                }
-                Err(CallError::Refused(_) | CallError::NotSent | CallError::Unknown) => {}
+                return Ok(remote);
             }
         }
-        response
+        Err(BackendError::Unavailable { maybe_applied: false })
     }
 
     pub(crate) async fn local_table(

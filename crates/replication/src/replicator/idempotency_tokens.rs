@@ -11,7 +11,6 @@ use crate::errors::ReplicatorError;
 use crate::replicator::Replicator;
 use crate::replicator::copy::send_with_retries;
 use meridian_base::Position;
-use meridian_control::feature_level::Feature;
 use meridian_partition::transact::{TokenRecord, Transact, TransactResponse};
 use meridian_partition::{Consumer, ReadLimits, layout, read_token_log};
 use meridian_replica::idempotency_tokens::recent_ancestors;
@@ -50,9 +49,6 @@ pub async fn deliver_upto(replicator: &Replicator, upto: Position) -> Result<(),
 
 /// Delivers the records of the partition's keys that remained in its ancestors, for a copy of its items.
 pub async fn deliver_inherited(replicator: &Replicator) -> Result<(), ReplicatorError> {
-    if !replicator.replication.node.feature_level().allows(Feature::DurableTokens) {
-        return Ok(());
-    }
     let catalog = replicator.replication.node.catalog();
     let spec = &replicator.hosted.spec;
     let own = catalog.partition(spec.partition).ok_or(ReplicatorError::NotInCatalog)?;

@@ -31,7 +31,7 @@ use meridian_replica::partitions::pipeline::InternalRequest;
 use meridian_replica::tasks::attempts::Retries;
 use meridian_replica::tasks::cursor_saver::CursorSaver;
 use meridian_runtime as rt;
-use meridian_transport::{Kind, NODE_BATCHES};
+use meridian_transport::Kind;
 use pace::{BATCH_INTERVAL, Pace};
 use std::future::Future;
 use std::pin::Pin;
@@ -524,9 +524,7 @@ impl<'f> Stream<'f> {
         let to = self.route()?;
         let closed = self.sender.announceable_closed_timestamp(upto);
         // An announcement that follows unacknowledged changes could delay the whole bundle.
-        let is_bundled = !self.is_probing
-            && self.sender.acked_position() >= upto
-            && replicator.replication.node.peers.protocol(to) >= Some(NODE_BATCHES);
+        let is_bundled = !self.is_probing && self.sender.acked_position() >= upto;
         let stable = replicator.replication.stable_timestamp(&replicator.hosted.spec);
         let batch = replicator.batch(after, upto, changes, closed, stable);
         let payload = SequencedBatch {

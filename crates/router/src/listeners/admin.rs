@@ -76,13 +76,13 @@ impl RouterAdmin {
         });
         let mut status = RouterStatus {
             region: name(selector.current()),
-            group: Some((0..config.regions.len()).map(name).collect()),
+            group: (0..config.regions.len()).map(name).collect(),
             follow_routers: config.follow_routers,
             leave_degraded: config.leave_degraded,
             holding: selector.hold_source_region(now).is_some(),
             fencing_tokens: selector.tokens().to_string(),
             declined_returns: selector.declined_returns(),
-            moves: Some(moves.collect()),
+            moves: moves.collect(),
             failover_order: Some(selector.failover_order(now).into_iter().map(name).collect()),
             ..RouterStatus::default()
         };

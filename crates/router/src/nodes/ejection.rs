@@ -65,7 +65,7 @@ impl Slowness {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct NodePath {
     samples: VecDeque<Duration>,
-    /// `None` if the node runs a release that reports no health verdict.
+    /// `None` until the node has reported a health verdict.
     pub(crate) verdict: Option<Verdict>,
     slowness: Slowness,
 }

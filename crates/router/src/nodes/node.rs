@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    /// The id that the node reported to the last probe. Releases before 0.4.0 report none, and no node has the id 0.
+    /// The id that the node reported to the last probe. It is 0, which no node has, before the first response.
     pub(crate) fn id(&self) -> NodeId {
         NodeId(self.id.load(Ordering::Relaxed))
     }

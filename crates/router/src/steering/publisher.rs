@@ -36,8 +36,7 @@ pub(crate) async fn publish(shared: Arc<Shared>) {
             let new = || Arc::new(NodeAdmin::new(&shared, &address, POST_TIMEOUT + config.latency));
             let client = Arc::clone(clients.entry(address.to_string()).or_insert_with(new));
             let body = body.clone();
-            // Errors are not logged: the probes report a node that is down, and a node of an earlier release lacks this
-            // route.
+            // Errors are not logged, because the probes report a node that is down.
             posts.push(async move {
                 client.post(NOTICES_PATH, &body).await.err().map(|_| address.to_string())
             });

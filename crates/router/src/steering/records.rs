@@ -55,7 +55,6 @@ pub(crate) fn apply_response(shared: &Shared, response: &Value) {
     }
     let records = parse_records(response);
     shared.cluster_regions().extend(records.iter().map(|(name, _)| name.clone()));
-    // A node of an earlier release lists no notices.
     let notices = Notices::deserialize(response).unwrap_or_default().notices;
     let is_changed = {
         let mut selector = shared.selector();

@@ -12,8 +12,6 @@ use std::time::Duration;
 
 /// How often a node is asked whether the tables have changed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the tables are listed at nodes of releases that report no digest.
-const LIST_INTERVAL: Duration = Duration::from_secs(1);
 /// Added to the interval after each list, so that a long list that keeps changing costs little.
 const DELAY_PER_TABLE: Duration = Duration::from_micros(500);
 /// The timeout of each call, in addition to the injected latency.
@@ -94,12 +92,11 @@ async fn refresh(
     let requested = shared.uptime();
     let is_due = last.as_ref().is_none_or(|last| {
         let age = requested.saturating_sub(last.requested + DELAY_PER_TABLE * last.tables);
-        let may_differ =
-            if digest.is_some() { digest != last.digest } else { age >= LIST_INTERVAL };
+        let may_differ = digest != last.digest;
         !age.is_zero() && (may_differ || shared.tables().needs_list(region, requested))
     });
     if !is_due {
-        return Ok(digest.is_some() && last.as_ref().is_some_and(|last| last.digest == digest));
+        return Ok(last.as_ref().is_some_and(|last| last.digest == digest));
     }
     if !client.is_ready().await {
         return Err(Failure::NotReady);

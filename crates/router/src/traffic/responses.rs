@@ -1,5 +1,4 @@
-//! Tells from a response how a request ended, and whether a node authenticated it. It relies only on what every release
-//! sends.
+//! Tells from a response how a request ended, and whether a node authenticated it.
 //!
 //! Tested below.
 

@@ -4,7 +4,7 @@
 //!
 //! - An automatic decision never moves traffic from a region that serves it to one that lacks its writes.
 //! - A failover passes over a stale region only with a notice about it, so the routers of a group agree.
-//! - A region whose nodes report nothing counts as current, because earlier releases always serve.
+//! - A region whose nodes report nothing counts as current.
 //!
 //! Tested by `region_selector/tests/currency.rs`.
 

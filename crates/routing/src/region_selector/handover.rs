@@ -26,7 +26,7 @@ const REFUSAL_GAP_MAX: Duration = Duration::from_millis(1_500);
 /// The router's state for a return to one region.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReturnState {
-    /// `None` before the first record, and below the feature level of handovers.
+    /// `None` before the first record.
     pub(super) record: Option<Handover>,
     /// The fencing token. Before the first record is read, this is the saved token or zero, which every fence refuses.
     token: u64,
@@ -46,7 +46,7 @@ impl ReturnState {
         Some(self.record.as_ref()?.epoch)
     }
 
-    pub(super) fn is_supported(&self) -> bool {
+    pub(super) fn is_known(&self) -> bool {
         self.record.is_some()
     }
 
@@ -91,10 +91,10 @@ pub struct PendingReturn {
 }
 
 impl RegionSelector {
-    /// The state to save. `None` in the preferred region, and in a cluster without handovers.
+    /// The state to save. `None` in the preferred region, and if the router has read no records.
     pub fn pending_return(&self) -> Option<PendingReturn> {
         let regions = self.token_regions().map(|index| &self.regions[index]);
-        let regions = regions.filter(|it| it.handover.is_supported() || it.handover.is_resumed);
+        let regions = regions.filter(|it| it.handover.is_known() || it.handover.is_resumed);
         let tokens: BTreeMap<_, _> =
             regions.map(|it| (it.name.clone(), it.handover.token)).collect();
         let region = self.regions.get(self.current)?.name.clone();
@@ -158,7 +158,7 @@ impl RegionSelector {
         let protected = self.token_regions().filter(|index| {
             let Region { record, handover, .. } = &self.regions[*index];
             let is_unknown = record.is_none() && (handover.is_resumed || *index < self.current);
-            (is_unknown || handover.is_supported()) && !handover.is_overridden
+            (is_unknown || handover.is_known()) && !handover.is_overridden
         });
         let protected = protected.map(|index| &self.regions[index]);
         protected.fold(Tokens::default(), |all, it| all.with(&it.name, it.handover.token))
@@ -190,7 +190,7 @@ impl RegionSelector {
         let region = &self.regions[index];
         let is_active = region.record.as_ref().is_some_and(|it| it.status == Status::Active);
         let is_wanted =
-            is_active && region.handover.is_supported() && self.completed_handovers().is_empty();
+            is_active && region.handover.is_known() && self.completed_handovers().is_empty();
         is_wanted.then_some((index, region.handover.token))
     }
 
@@ -230,7 +230,7 @@ impl RegionSelector {
             .filter(|index| self.would_return(*index, now))
             .find_map(|to| {
                 let Region { record, handover, .. } = &self.regions[to];
-                if !handover.is_supported() {
+                if !handover.is_known() {
                     let awaits_record = handover.is_resumed && record.is_none();
                     let is_current = !self.is_behind(to) && !self.has_gap(to);
                     return (!awaits_record && is_current && self.is_usable(to, now))

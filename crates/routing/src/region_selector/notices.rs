@@ -4,7 +4,7 @@
 //!
 //! - A router follows only notices of its own group, and only with `follow_routers`.
 //! - A notice that is void, superseded or already known changes nothing.
-//! - An entry that an earlier release saved is never published: it may be months old, and would move the group.
+//! - An entry that was saved without a reason is never published: it may be months old, and would move the group.
 //!
 //! Tested by `region_selector/tests/notices.rs`.
 
@@ -14,16 +14,16 @@ use serde::{Deserialize, Serialize};
 
 const DEGRADED: &str = "degraded";
 
-/// A region that takes no traffic until its failback. This is also an entry of the state file, where releases
-/// before 0.4.0 write and read only `region` and `restored_ms`.
+/// A region that takes no traffic until its failback. This is also an entry of the state file, whose first
+/// format has only `region` and `restored_ms`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Abandoned {
     pub region: String,
     /// The value in the region's record when the region was abandoned, or in the first record seen after that.
     pub restored_ms: Option<u64>,
-    /// The value in the same record. Earlier releases did not save it.
+    /// The value in the same record. The first format lacks it.
     pub incarnation: Option<u64>,
-    /// Why the region was abandoned. Earlier releases did not save it.
+    /// Why the region was abandoned. The first format lacks it.
     pub reason: Option<String>,
     /// The region was rebuilt, and waits for its backfill or an operator instead of a failback.
     #[serde(default)]

@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //!
-//! - In a cluster with handovers, the order depends only on the configuration and the latest records, so the routers
-//!   of a group agree on it whichever transitions they observed.
+//! - The order depends only on the configuration and the latest records, so the routers of a group
+//!   agree on it whichever transitions they observed.
 //! - The first configured region is always first.
 //!
 //! Tested by `region_selector/tests/order.rs`.
@@ -46,35 +46,6 @@ impl RegionSelector {
 
     /// The target of a region's evacuation.
     pub(super) fn successor(&self, index: usize) -> Option<usize> {
-        let region = self.regions.get(index)?;
-        if region.handover.is_supported() {
-            return self.recorded_target(index);
-        }
-        // If the region is in service again but under a notice, the drain is ignored, so that this router agrees with
-        // those that missed the drain.
-        let has_lapsed = self.out_of_service_status(index).is_none()
-            && self.policy.follow_routers
-            && self.is_under_notice(index);
-        region.drained_to.filter(|_| !has_lapsed)
-    }
-
-    fn recorded_target(&self, index: usize) -> Option<usize> {
-        self.position(self.regions[index].record.as_ref()?.target.as_ref()?)
-    }
-
-    /// Retains the target in a new record of the current region, because a cluster without handovers discards it
-    /// when the drain ends.
-    pub(super) fn observe_drain(&mut self, index: usize) {
-        if index == self.current && self.out_of_service_status(index).is_none() {
-            self.regions[index].drained_to = self.recorded_target(index);
-        }
-    }
-
-    /// After a move, an observed drain counts only if the traffic is at its target.
-    pub(super) fn forget_other_drains(&mut self) {
-        for region in &mut self.regions {
-            region.drained_to.take_if(|target| *target != self.current);
-        }
-        self.observe_drain(self.current);
+        self.position(self.regions.get(index)?.record.as_ref()?.target.as_ref()?)
     }
 }

@@ -105,7 +105,7 @@ impl RegionSelector {
     /// Whether another region is abandoned, but is in service and still has its data.
     fn can_readmit(&self, index: usize, now: Duration) -> bool {
         let region = &self.regions[index];
-        // An earlier release saved a rebuilt region like any other, so only a first incarnation is safe.
+        // An entry without an incarnation may be that of a rebuilt region, so only a first incarnation is safe.
         let abandoned_incarnation = region.abandoned.as_ref().map(|it| it.incarnation.unwrap_or(0));
         let has_its_data =
             region.record.as_ref().is_some_and(|r| abandoned_incarnation == Some(r.incarnation));

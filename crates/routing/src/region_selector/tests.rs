@@ -134,7 +134,7 @@ impl Script {
     }
 }
 
-fn saved_by_earlier_release(restored_ms: Option<u64>) -> Vec<Abandoned> {
+fn saved_in_format_1(restored_ms: Option<u64>) -> Vec<Abandoned> {
     serde_json::from_value(json!([{"region": "a", "restored_ms": restored_ms}])).unwrap()
 }
 
@@ -191,22 +191,22 @@ fn a_record_first_seen_after_leaving_brings_nothing_back() {
 fn a_draining_region_keeps_its_traffic_until_it_is_evacuated() {
     let mut s = Script::new();
     s.record("a", Status::Active, 1).run(3_000, "abc");
-    s.selector.apply_record(
-        "a",
-        Record {
-            is_automatic: false,
-            status: Status::Draining,
-            epoch: 2,
-            restored_ms: 0,
-            incarnation: 0,
-            target: Some("c".to_owned()),
-        },
-    );
+    let toward_c = |status, epoch| Record {
+        is_automatic: false,
+        status,
+        epoch,
+        restored_ms: 0,
+        incarnation: 0,
+        target: Some("c".to_owned()),
+    };
+    s.selector.apply_record("a", toward_c(Status::Draining, 2));
     s.run(6_000, "abc");
     assert_eq!(s.moved(), []);
-    s.record("a", Status::Evacuated, 3).run(6_200, "abc");
+    s.selector.apply_record("a", toward_c(Status::Evacuated, 3));
+    s.run(6_200, "abc");
     assert_eq!(s.moved(), [(6_100, "c")]);
-    s.record("a", Status::Recovering, 4).run(7_000, "abc").record("a", Status::Active, 5);
+    s.selector.apply_record("a", toward_c(Status::Recovering, 4));
+    s.run(7_000, "abc").record("a", Status::Active, 5);
     s.run(7_200, "abc");
     assert_eq!(s.moved(), [(7_100, "a")]);
 }
@@ -248,9 +248,9 @@ fn the_routers_own_pause_is_no_silence() {
 }
 
 #[test]
-fn what_an_earlier_router_abandoned_stays_so() {
+fn a_region_that_was_saved_as_abandoned_stays_so() {
     let mut s = Script::new();
-    s.selector.restore(saved_by_earlier_release(Some(0)), Vec::new());
+    s.selector.restore(saved_in_format_1(Some(0)), Vec::new());
     assert_eq!(s.selector.current(), 1);
     s.record("a", Status::Active, 4).run(9_000, "abc");
     assert_eq!(s.moved(), []);

@@ -58,7 +58,7 @@ impl Nonces {
             }
             None if is_encrypted || !is_required => return None,
             None => {
-                "a signed admin call without TLS needs a nonce; use `meridian` 0.5.0 or later, connect with TLS, \
+                "a signed admin call without TLS needs a nonce; use the `meridian` command, connect with TLS, \
                  or set `require_admin_nonces = false`"
             }
         };

@@ -134,7 +134,7 @@ impl Faults {
             location: self.options.location.clone(),
             pid: std::process::id(),
             allow_faults: self.options.allow_faults == Some(true),
-            is_allow_faults_set: Some(self.options.allow_faults.is_some()),
+            is_allow_faults_set: self.options.allow_faults.is_some(),
             faults: self.state().active(),
         }
     }

@@ -96,11 +96,11 @@ async fn without_the_setting_only_the_blackhole_of_a_drill_starts() {
     let id = "drill-00000000000000aa-1";
     let blackhole = request(id, FaultKind::Blackhole, 1000);
     let forbidden = open(FaultOptions { allow_faults: Some(false), ..options(None) });
-    assert_eq!(forbidden.list().is_allow_faults_set, Some(true));
+    assert!(forbidden.list().is_allow_faults_set);
     assert!(refusal(&forbidden, blackhole.clone()).await.contains("allow_faults = true"));
 
     let faults = open(FaultOptions { allow_faults: None, ..options(None) });
-    assert_eq!(faults.list().is_allow_faults_set, Some(false));
+    assert!(!faults.list().is_allow_faults_set);
     for other in [clock(id, 1), request("manual-1", FaultKind::Blackhole, 1000)] {
         assert!(refusal(&faults, other).await.contains("allow_faults = true"));
     }

@@ -17,7 +17,6 @@ use crate::partition::recorder::Recorder;
 use crate::partition::workload::requests;
 use crate::random::Random;
 use meridian_base::{Clock, GroupId, NodeId, PartitionId, RegionId, TableId};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{KeyKind, KeyRange, KeySchema};
 use meridian_partition::{Evaluator, PartitionReplica, PartitionSpec};
 use meridian_raft::heartbeats::Heartbeats;
@@ -246,7 +245,6 @@ impl ReplicaHost {
             rpo_gate: Arc::default(),
             parked_hold: Arc::default(),
             pacing: Arc::default(),
-            feature_level: Box::new(|| FeatureLevel::LATEST),
         });
         let hosted = HostedPartition {
             sleep_state: Default::default(),

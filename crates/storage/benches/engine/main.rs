@@ -40,7 +40,6 @@ fn open(kind: EngineKind, dir: &Path, cipher: Option<Cipher>) -> Arc<dyn Engine>
         memory_bytes: 64 * mb,
         cache_bytes: 64 << 20,
         open_files: 4096,
-        has_peers: false,
         now: || STARTED.elapsed(),
         cipher,
     };

@@ -8,9 +8,9 @@
 //!
 //! Tested by the conformance suite, by `lsm_engine_tests.rs` and by `damage.rs`.
 
-use super::convert::convert_engine;
 use super::home::{self, EngineDir};
 use super::ledger::{RETRY_DELAY, retry_while_full};
+use super::legacy::convert_engine;
 use super::lsm::{Load, Sizes, Tree};
 use super::{Batch, Engine, EngineOptions, Range, View, Visit};
 use crate::{RealDisk, StorageError};
@@ -101,7 +101,7 @@ impl LsmEngine {
         let disk = Arc::new(RealDisk::open(&home.tree())?);
         let sizes = sizes(options);
         let tree = Arc::new(Tree::open(disk, sizes, options.cipher.clone())?);
-        home.claim(options)?;
+        home.mark(options)?;
         let shared = Arc::new(Shared {
             tree: Arc::clone(&tree),
             memtable_bytes: sizes.memtable,

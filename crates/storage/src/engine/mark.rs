@@ -2,7 +2,7 @@
 //! count them, the number of persists.
 //!
 //! 28 bytes, big-endian: `MERIDENG`, format (4), engine (4), number of the last persist (8), CRC-32
-//! (4). Format 1 is used by sled and by `lsm` up to release 0.1, format 2 by the current tree,
+//! (4). Format 1 is used by sled and by the `lsm-tree` library, format 2 by the current tree,
 //! which has no persist number, and format 3 by that tree once it is encrypted.
 //!
 //! # Invariants

@@ -11,11 +11,10 @@
 //!
 //! Tested by `conformance.rs` over every engine, and by `damage.rs`.
 
-mod convert;
 mod home;
 mod keys;
 mod ledger;
-mod legacy_lsm_tree;
+mod legacy;
 pub mod lsm;
 mod lsm_engine;
 mod mark;
@@ -31,8 +30,8 @@ mod damage;
 #[cfg(test)]
 mod lsm_engine_tests;
 
-pub use convert::{convert_engine, is_old_engine};
 pub use keys::KEY_BYTES_MAX;
+pub use legacy::{convert_engine, is_old_engine};
 pub use lsm::Load;
 pub use memory::MemoryEngine;
 pub use replace::Replacement;
@@ -244,8 +243,6 @@ pub struct EngineOptions {
     pub cache_bytes: u64,
     /// The number of table files that may be open.
     pub open_files: usize,
-    /// Whether other nodes hold the same data. An older release that opens the directory can then rebuild from them.
-    pub has_peers: bool,
     /// Returns the time elapsed since some fixed moment. If it never advances, background work is
     /// not throttled.
     pub now: fn() -> Duration,
@@ -261,7 +258,6 @@ impl Default for EngineOptions {
             memory_bytes: 16 * mb,
             cache_bytes: 8 << 20,
             open_files: 256,
-            has_peers: false,
             now: || Duration::ZERO,
             cipher: None,
         }

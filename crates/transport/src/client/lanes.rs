@@ -112,20 +112,20 @@ impl Lanes {
     pub(crate) async fn call(
         &self,
         kind: Kind,
-        payload: impl Payload,
+        payload: Payload,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         // Every call requires the urgent session, because that session detects a failed peer first.
         let deadline = Instant::now() + timeout;
         let urgent = self.urgent.session(deadline).await?;
-        let bytes = payload.known_bytes();
-        let may_share = payload.has_small_response() && bytes <= SHARED_BYTES_MAX;
+        let bytes = payload.bytes.len();
+        let may_share = payload.has_small_response && bytes <= SHARED_BYTES_MAX;
         let session = match Lane::of(kind, bytes) {
             Lane::Urgent => urgent,
             Lane::Items if may_share && urgent.pending_calls() < SHARED_CALLS_MAX => urgent,
             Lane::Items => self.items.session(deadline).await?,
             Lane::Bulk => self.bulk.session(deadline).await?,
         };
-        session.call(kind, payload, deadline).await
+        session.call(kind, payload.bytes, deadline).await
     }
 }

@@ -84,11 +84,11 @@ impl Peers {
         &self,
         to: NodeId,
         kind: Kind,
-        payload: impl Payload,
+        payload: impl Into<Payload>,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let link = self.find(to).ok_or(CallError::NotSent)?;
-        link.call(kind, payload, timeout).await
+        link.call(kind, payload.into(), timeout).await
     }
 
     /// Calls whichever node listens at an address, on a separate connection; used for seeds. A
@@ -98,7 +98,7 @@ impl Peers {
         &self,
         addr: &str,
         kind: Kind,
-        payload: impl Payload,
+        payload: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, CallError> {
         let config = &self.0.config;
@@ -139,7 +139,7 @@ impl Peers {
         &self,
         to: NodeId,
         kind: Kind,
-        header: impl Payload,
+        header: Bytes,
         chunks: S,
     ) -> Result<Bytes, CallError>
     where
@@ -163,6 +163,12 @@ impl Peers {
     /// The state of the link to a peer. A peer that is not in the address book appears as never connected.
     pub fn link(&self, node: NodeId) -> LinkState {
         self.find(node).map(|link| link.state()).unwrap_or_default()
+    }
+
+    /// Whether the last attempt to connect reached the peer, and either side refused because the peer's release is too
+    /// old. Such a peer is running, although no call reaches it.
+    pub fn is_outdated(&self, node: NodeId) -> bool {
+        self.link(node).problem.is_some_and(|problem| crate::legacy::is_outdated(node, &problem))
     }
 
     /// The negotiated version of the peer protocol; `None` while the peer is not connected.

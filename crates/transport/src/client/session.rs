@@ -27,8 +27,7 @@ use crate::connection::outbox::{Outbox, Outgoing};
 use crate::injection::faults::Faults;
 use crate::meter::Meter;
 use crate::proto::{Message, Role};
-use crate::protocol::DORMANT_SESSIONS;
-use crate::{CallError, Kind, Payload, Timing};
+use crate::{CallError, Kind, Timing};
 
 /// How long a closing session may wait for its last responses.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
@@ -72,7 +71,7 @@ pub(crate) fn start(
     let (outbox, packer) = Outbox::new(Some(pending.clone()), meter.clone());
     let faults = dialled.path.faults.clone();
     let round_trips = RoundTrips::default();
-    let may_be_dormant = lane != Lane::Urgent && dialled.peer.protocol >= DORMANT_SESSIONS;
+    let may_be_dormant = lane != Lane::Urgent;
     // A listener in another region has a longer silence timeout, so keepalives can be less
     // frequent. No failure detection depends on that listener's timeout.
     let interval = timing.keepalive.max(if dialled.is_other_region {
@@ -127,10 +126,9 @@ impl Session {
     pub(crate) async fn call(
         &self,
         kind: Kind,
-        payload: impl Payload,
+        payload: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, CallError> {
-        let payload = payload.encode(self.protocol);
         check_size(&payload)?;
         if self.faults.drops(kind, &payload) {
             sleep_until(deadline).await;

@@ -137,38 +137,28 @@ fn speaking(node: u64, oldest: u32, newest: u32) -> PeerConfig {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn messages_are_made_for_the_version_that_both_speak() {
-    let version = |protocol: u32| Bytes::from(protocol.to_string());
-    for (one, two, agreed) in [((1, 3), (1, 1), "1"), ((1, 1), (1, 3), "1"), ((1, 3), (2, 4), "3")]
-    {
+async fn a_session_has_the_newest_version_that_both_support() {
+    for (one, two, agreed) in [((7, 8), (1, 7), 7), ((1, 7), (7, 8), 7), ((7, 8), (8, 9), 8)] {
         let pair = pair(speaking(1, one.0, one.1), speaking(2, two.0, two.1)).await;
         connected(&pair.peers).await;
-        let called = pair.peers.call(TWO, Kind::Item, version, TIMEOUT).await;
-        assert_eq!(called.unwrap(), agreed);
-        let addr = pair.server.local_addr().to_string();
-        let called = pair.peers.call_addr(&addr, Kind::Item, version, TIMEOUT).await;
-        assert_eq!(called.unwrap(), agreed);
+        assert_eq!(pair.peers.protocol(TWO), Some(agreed));
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_speaks_the_version_of_its_own_connection() {
-    let two = speaking(2, 1, 9);
-    let pair = pair(speaking(1, 1, 20), two.clone()).await;
-    connected(&pair.peers).await;
-    let version = |protocol: u32| Bytes::from(protocol.to_string());
-    assert_eq!(pair.peers.call(TWO, Kind::Item, version, TIMEOUT).await.unwrap(), "9");
-    // The peer is replaced by one of a newer release; the session of before still stands.
-    two.identity.set_protocols(1, 10);
-    // The answer counts the bytes of the header.
-    let header = |protocol: u32| Bytes::from(vec![0; protocol.try_into().unwrap()]);
-    let sent = pair.peers.transfer(TWO, Kind::Raft, header, futures_util::stream::empty()).await;
-    assert_eq!(sent.unwrap(), "10");
-    assert_eq!(pair.peers.call(TWO, Kind::Item, version, TIMEOUT).await.unwrap(), "9");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refusal_names_the_node_that_has_to_be_upgraded() {
     refused(speaking(1, 1, 1), speaking(2, 2, 3), "node 1 has to be upgraded").await;
     refused(speaking(1, 3, 4), speaking(2, 1, 2), "node 2 has to be upgraded").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_peer_with_older_versions_is_outdated() {
+    for (one, two, is_outdated) in
+        [((8, 8), (1, 7), true), ((7, 8), (1, 6), true), ((7, 8), (9, 9), false)]
+    {
+        let pair = pair(speaking(1, one.0, one.1), speaking(2, two.0, two.1)).await;
+        let problem = || pair.peers.link(TWO).problem.unwrap_or_default();
+        until("the handshake is refused", || problem().contains("has to be upgraded")).await;
+        assert_eq!(pair.peers.is_outdated(TWO), is_outdated, "{one:?} {two:?}");
+    }
 }

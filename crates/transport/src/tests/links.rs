@@ -15,7 +15,7 @@ use crate::client::session;
 use crate::connection::dial::{Purpose, dial};
 use crate::connection::frame_reader::Activity;
 use crate::meter::Meter;
-use crate::{CallError, ItemPayload, Kind, PeerAddress, PeerConfig, Peers, Timing, serve};
+use crate::{CallError, Kind, Payload, PeerAddress, PeerConfig, Peers, Timing, serve};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_comes_back_is_found_again() {
@@ -210,7 +210,7 @@ async fn what_is_urgent_waits_behind_nothing_large() {
         .collect();
     let answer = peers.call(TWO, Kind::Control, Bytes::new(), TIMEOUT).await;
     assert_eq!(answer.unwrap(), "1");
-    let write = ItemPayload { bytes: Bytes::from("write"), has_small_response: true };
+    let write = Payload { bytes: Bytes::from("write"), has_small_response: true };
     assert_eq!(peers.call(TWO, Kind::Item, write, TIMEOUT).await.unwrap(), "write");
     assert!(large.iter().all(|call| !call.is_finished()), "the large ones are on their way");
     echo.leave.add_permits(1);

@@ -15,23 +15,11 @@ Settings as TOML with dotted keys. Takes (list PREFIX SETTINGS).
 {{- end }}
 
 {{/*
-The annotation of a release that gets the defaults of a new topology, or nothing. A release keeps what it was installed
-with, so that an upgrade changes neither when traffic moves nor what reads rely on. `helm template` cannot tell a new
-release from an existing one, and versions before 0.4.0 reject the settings.
+Always written, and never consulted. Without it, the chart of 0.6.0 would omit `follow_routers`, `leave_degraded` and
+`read_leases` after a rollback.
 */}}
 {{- define "meridian.defaultsAnnotation" -}}
-{{- $name := include "meridian.name" . }}
-{{- $key := "meridian/defaults" }}
-{{- $config := lookup "v1" "ConfigMap" .Release.Namespace $name }}
-{{- $isOnline := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}
-{{- $hasVolumes := include "meridian.hasVolumes" . }}
-{{- $isNew := and .Release.IsInstall $isOnline (not $config) (not $hasVolumes) }}
-{{- /* The record outlives an uninstallation. */}}
-{{- $earlier := $config | default (lookup "v1" "Secret" .Release.Namespace (print $name "-record")) }}
-{{- $isOldImage := regexMatch "^v?0\\.[0-3]\\." (toString .Values.image.tag) }}
-{{- if and (or $isNew (dig "metadata" "annotations" $key "" $earlier)) (not $isOldImage) }}
-  {{- printf "%s: \"0.4.0\"" $key }}
-{{- end }}
+meridian/defaults: "true"
 {{- end }}
 
 {{/* Not empty if the claims of this release's nodes exist. */}}
@@ -56,10 +44,8 @@ release from an existing one, and versions before 0.4.0 reject the settings.
     {{- fail (printf "%s.settings.%s cannot be set, because the chart derives it from other values; remove it" $component .) }}
   {{- end }}
 {{- end }}
-{{- if include "meridian.defaultsAnnotation" $ }}
-  {{- range get (dict "node" (list "read_leases") "router" (list "follow_routers" "leave_degraded")) $component }}
-    {{- if not (hasKey $given .) }}{{ $_ := set $derived . true }}{{ end }}
-  {{- end }}
+{{- range get (dict "node" (list "read_leases") "router" (list "follow_routers" "leave_degraded")) $component }}
+  {{- if not (hasKey $given .) }}{{ $_ := set $derived . true }}{{ end }}
 {{- end }}
 {{- include "meridian.toml" (list "" $derived) }}
 {{- include "meridian.toml" (list "" $given) }}

@@ -34,11 +34,11 @@ fn status_of(index: usize) -> ClusterStatus {
     };
     ClusterStatus {
         cluster_id: Some("c".into()),
-        feature_level: Some(5),
+        feature_level: 5,
         node: index as u64 + 1,
         groups: vec![group(None), group(Some(region.clone()))],
         nodes: (1..).zip(REGIONS).map(|(id, region)| node(id, region, true)).collect(),
-        health: Some(vec![health]),
+        health: vec![health],
         identities: vec![IdentitiesStatus { age_ms: Some(1), ..Default::default() }],
         region,
         ..with_regions(&REGIONS.map(|name| (name, RegionState::Active)))
@@ -105,8 +105,8 @@ impl Responses {
     fn break_part(&mut self, part: u8, index: usize) {
         let status = self.statuses[index].as_mut().unwrap();
         match part {
-            0 => status.health.as_mut().unwrap()[0].condition = Condition::Degraded,
-            1 => status.health.as_mut().unwrap()[0].condition = Condition::Overloaded,
+            0 => status.health[0].condition = Condition::Degraded,
+            1 => status.health[0].condition = Condition::Overloaded,
             2 => status.nodes[index].short_of_disk = true,
             3 => status.groups[1].leader = None,
             4 => status.identities[0].age_ms = Some(60_000),
@@ -122,7 +122,7 @@ impl Responses {
     fn drop_part(&mut self, part: u8, index: usize) {
         match part {
             0 => self.statuses[index] = None,
-            1 => self.statuses[index].iter_mut().for_each(|it| it.health = None),
+            1 => self.statuses[index].iter_mut().for_each(|it| it.health.clear()),
             2 => self.statuses[index].iter_mut().for_each(|it| it.identities[0].age_ms = None),
             3 => self.lags[index] = None,
             4 => {

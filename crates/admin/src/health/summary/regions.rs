@@ -122,7 +122,7 @@ fn condition(inputs: &SummaryInputs<'_>, name: &str, state: &RegionState) -> Reg
         RegionState::Removed | RegionState::Other(_) => return RegionCondition::Unchecked,
     }
     let group = status.groups.iter().find(|group| group.region.as_deref() == Some(name));
-    let mut health = status.health.iter().flatten().filter(|it| it.region == name);
+    let mut health = status.health.iter().filter(|it| it.region == name);
     let mut tables = inputs.assessments.unwrap_or_default().iter();
     if group.is_some_and(|group| group.leader.is_none())
         || health.any(|it| it.condition == Condition::Degraded)

@@ -1,6 +1,6 @@
 //! The archive, and restoring tables from it.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::types::{ArchivedKind, TableState};
@@ -46,7 +46,7 @@ pub struct Archived {
     /// The attribute by which the table's items expired.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time_to_live: Option<String>,
-    /// For a copy in a vault, the id of its table. Absent if the copy was made below feature level 4.
+    /// For a copy in a vault, the id of its table. Absent if the copy does not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_id: Option<u64>,
     /// For a copy in a vault, the time up to which it has the writes of every region. A history has it only if it may
@@ -78,7 +78,7 @@ pub struct DeleteArchivedRequest {
 pub struct RewrapRequest {
     pub cluster: Option<String>,
     pub region: Option<String>,
-    /// Selects the copies in this vault instead. Requires feature level 4.
+    /// Selects the copies in this vault instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vault: Option<String>,
 }

@@ -41,10 +41,10 @@ pub struct BackupPlan {
     pub restore_test: Option<String>,
     /// How late a backup or its copy may be. The default is 60.
     pub overdue_after_minutes: Option<u32>,
-    /// The names of removed plans whose backups this plan's retention covers. Requires feature level 4.
+    /// The names of removed plans whose backups this plan's retention covers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub adopt: Vec<String>,
-    /// The plan takes, expires and tests no backups, and enables no recovery. Requires feature level 4.
+    /// The plan takes, expires and tests no backups, and enables no recovery.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused: bool,
 }
@@ -136,7 +136,6 @@ pub struct PlanPreview {
     pub shortens_retention: bool,
     /// The backups that the change would expire.
     pub expiring: Vec<Backup>,
-    /// Absent before 0.5.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<PlanCheck>,
 }
@@ -228,7 +227,7 @@ pub struct CopyBackupRequest {
     /// The number of a backup in the node's region.
     pub backup: u64,
     pub vault: String,
-    /// Requests no copy, and returns the backup as a majority of the region confirms it. Nodes before 0.5.0 ignore it.
+    /// Requests no copy, and returns the backup as a majority of the region confirms it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_only: bool,
 }

@@ -8,7 +8,7 @@ responses!(RecoveryHistory);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RecoveryHistory {
-    /// The restore tests of the node's region, oldest first. Below feature level 4, only the last ones of each table.
+    /// The restore tests of the node's region, oldest first.
     pub restore_tests: Vec<RestoreTest>,
     /// The end of the newest test that the region has dropped to bound its history.
     pub tests_dropped_until_ms: Option<u64>,

@@ -71,7 +71,7 @@ pub struct RestoreJob {
     pub completeness: BTreeMap<String, RestoreCompleteness>,
     /// Present once every partition has been compared.
     pub verification: Option<Verification>,
-    /// The settings that the restores changed or omitted, from feature level 5.
+    /// The settings that the restores changed or omitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

@@ -1,6 +1,6 @@
 //! Users, groups, roles, policies and access keys.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};

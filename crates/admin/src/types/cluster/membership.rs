@@ -1,6 +1,6 @@
 //! Bootstrapping and upgrading a cluster, and adding and removing its nodes and regions.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::types::{NodeState, RegionState, ReplicaState};
@@ -18,6 +18,7 @@ requests!(
 responses!(
     Bootstrapped,
     UpgradeFinalized,
+    HeldBackups,
     NodeAdded,
     NodeChanged,
     NodeStarted,
@@ -48,6 +49,14 @@ pub struct Bootstrapped {
 pub struct UpgradeFinalized {
     pub feature_level: u32,
     pub raised: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct HeldBackups {
+    pub region: String,
+    /// A description of each backup or history that only the hold keeps.
+    pub expiring: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,7 +104,7 @@ pub struct AddRegionRequest {
     /// Replace the Lost region of this name, and discard its data.
     #[serde(default)]
     pub rebuild: bool,
-    /// The tables that the cluster copies into the region afterwards. Releases before 0.4.0 ignore this.
+    /// The tables that the cluster copies into the region afterwards.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fill: Option<FillRequest>,
     /// Instead of `fill`: copy the tables that the region had before its removal.
@@ -109,7 +118,7 @@ pub struct RegionAdded {
     pub region: String,
     pub state: RegionState,
     pub nodes: Vec<u64>,
-    /// The tables of the replaced region. Below feature level 3, null unless this call removed it.
+    /// The tables of the replaced region.
     pub tables: Option<Vec<String>>,
     /// The strong tables that the region's nodes join by themselves, which may not have finished yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

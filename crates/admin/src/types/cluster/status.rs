@@ -1,6 +1,6 @@
 //! The response of `/admin/status`.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::responses;
 use crate::open_enum::open_enum;
@@ -17,10 +17,13 @@ responses!(ClusterStatus);
 pub struct ClusterStatus {
     /// Null until the node has joined a cluster.
     pub cluster_id: Option<String>,
-    /// When the cluster was initialised, in ms since the Unix epoch. Absent before 0.6.0.
+    /// When the cluster was initialised, in ms since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_created_ms: Option<u64>,
-    pub feature_level: Option<u32>,
+    pub feature_level: u32,
+    /// Whether an upgrade has put a hold on old backups and histories, which `admin upgrade finalize` releases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_old_backups: bool,
     /// The node that responded.
     pub node: u64,
     pub region: String,
@@ -29,9 +32,7 @@ pub struct ClusterStatus {
     pub groups: Vec<GroupStatus>,
     pub regions: Vec<RegionSummary>,
     pub nodes: Vec<NodeStatus>,
-    /// Absent before 0.4.0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub health: Option<Vec<RegionHealth>>,
+    pub health: Vec<RegionHealth>,
     /// The partitions that serve requests. They cover each table exactly once.
     pub partitions: Vec<PartitionStatus>,
     /// Retired parents, and the children of unfinished splits.
@@ -144,8 +145,8 @@ pub struct PartitionStatus {
     /// Its replicas are loading the items of a restore, and elect a leader afterwards.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub loading: bool,
-    /// Whether the responding node can reach a majority of the voters. Absent before 0.2.0.
-    pub has_majority: Option<bool>,
+    /// Whether the responding node can reach a majority of the voters.
+    pub has_majority: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,6 @@
 //! The background tasks of a node.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::responses;
 use serde::{Deserialize, Serialize};

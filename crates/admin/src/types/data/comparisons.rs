@@ -89,7 +89,7 @@ pub struct StartComparisonsRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ComparisonsStarted {
-    /// The number of comparisons that the run still lacks. Absent without `run`, and below feature level 5.
+    /// The number of comparisons that the run still lacks. Absent without `run`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remaining: Option<u64>,
 }

@@ -1,6 +1,6 @@
 //! The contents of replicas, for comparing them.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};

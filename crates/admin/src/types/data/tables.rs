@@ -1,6 +1,6 @@
 //! Tables and their partitions.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::types::{Consistency, OperationState, PartitionState, ReplicaState, TableState};
@@ -66,7 +66,7 @@ pub struct Partition {
     #[serde(default)]
     pub state: PartitionState,
     pub parent: Option<u64>,
-    /// The hash at which its range starts, in hexadecimal. Absent before 0.3.0.
+    /// The hash at which its range starts, in hexadecimal.
     #[serde(default)]
     pub start: String,
     pub end: Option<String>,
@@ -144,7 +144,6 @@ pub struct TableSplitRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TableSplit {
-    /// Nodes before 0.5.0 omit it.
     pub table_id: Option<String>,
     pub number: u64,
     pub state: OperationState,

@@ -1,6 +1,6 @@
 //! Taking a region out of service and returning it.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::types::{HandoverOutcome, RegionState, StrandedOutcome};
@@ -79,7 +79,7 @@ pub struct Evacuation {
     pub handover: Option<HandoverOutcome>,
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Those of the warnings that say that updates may be lost. Absent after an abort, and before release 0.6.0.
+    /// Those of the warnings that say that updates may be lost. Absent after an abort.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loss_warnings: Option<Vec<String>>,
 }
@@ -141,7 +141,6 @@ pub struct Failback {
     /// The region needed no failback, and this is the outcome of its previous one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchanged: bool,
-    /// Absent before 0.4.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover: Option<HandoverOutcome>,
     #[serde(default)]
@@ -160,7 +159,7 @@ pub struct StrandedWrite {
     pub outcome: StrandedOutcome,
     /// The version that the item had after the merge.
     pub kept: String,
-    /// When the write reached another region. Absent before 0.4.0.
+    /// When the write reached another region.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub found_ms: Option<u64>,
 }

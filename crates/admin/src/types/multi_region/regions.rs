@@ -1,6 +1,6 @@
 //! The regions of a cluster, and the replication between them.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::notice::Notice;
@@ -25,15 +25,17 @@ pub struct RegionsQuery {
 pub struct Regions {
     /// The region of the responding node.
     pub own: String,
-    /// The release of the responding node. Absent before 0.3.0.
+    /// The release of the responding node.
     pub version: Option<String>,
     /// The node's log index in the global group. The response with the greatest one is the newest.
     pub applied: Option<u64>,
     /// Changes with the names and states of the region's tables.
-    pub tables_digest: Option<String>,
+    #[serde(default)]
+    pub tables_digest: String,
     /// Whether the votes of the global group are spread over the regions as planned.
-    pub votes_settled: Option<bool>,
-    pub region_failure_policy: Option<FailurePolicy>,
+    pub votes_settled: bool,
+    #[serde(default)]
+    pub region_failure_policy: FailurePolicy,
     pub regions: Vec<Region>,
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<crate::notice::NoticeSchema>"))]
@@ -49,7 +51,7 @@ pub struct Regions {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Region {
     pub name: String,
-    /// Regions are numbered in the order of their addition. Absent before 0.5.0.
+    /// Regions are numbered in the order of their addition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub number: Option<u16>,
     pub state: RegionState,
@@ -67,10 +69,9 @@ pub struct Region {
     /// Whether the region is a witness, which votes but has no tables and takes no traffic.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_witness: bool,
-    /// The `auto` policy marked it Lost, so it may still serve clients. Below feature level 5, this is assumed under that policy.
+    /// The `auto` policy marked it Lost, so it may still serve clients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost_automatically: bool,
-    /// Null below feature level 3.
     pub handover: Option<Handover>,
     /// Where a Draining region sends its traffic.
     pub target: Option<String>,
@@ -83,8 +84,8 @@ pub struct Region {
     /// Whether the region runs a separate global group of its own.
     #[serde(default)]
     pub rival: bool,
-    /// Absent before 0.2.0.
-    pub endpoints: Option<Vec<NodeEndpoints>>,
+    #[serde(default)]
+    pub endpoints: Vec<NodeEndpoints>,
     /// For a Lost region: whether all other regions have the same writes from it.
     pub survivors_equal: Option<bool>,
 }

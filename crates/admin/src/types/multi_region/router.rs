@@ -1,6 +1,6 @@
 //! The admin API of a router.
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use crate::notice::Notice;
@@ -15,8 +15,8 @@ responses!(RouterStatus);
 pub struct RouterStatus {
     /// The region that takes the traffic.
     pub region: String,
-    /// The router's region order. Before 0.4.0 it is the order of `regions`.
-    pub group: Option<Vec<String>>,
+    /// The router's region order.
+    pub group: Vec<String>,
     #[serde(default)]
     pub follow_routers: bool,
     #[serde(default)]
@@ -31,13 +31,13 @@ pub struct RouterStatus {
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "Vec<crate::notice::NoticeSchema>"))]
     pub notices: Vec<Notice>,
-    /// Absent before 0.3.0.
-    pub moves: Option<Vec<TrafficMove>>,
-    /// The regions that could take the traffic if the current one failed, in order. Absent before 0.5.0.
+    #[serde(default)]
+    pub moves: Vec<TrafficMove>,
+    /// The regions that could take the traffic if the current one failed, in order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover_order: Option<Vec<String>>,
     pub regions: Vec<RoutedRegion>,
-    /// The port of its listener for clients. Absent before 0.6.0.
+    /// The port of its listener for clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_port: Option<u16>,
     pub leave_after_ms: Option<u64>,
@@ -58,7 +58,7 @@ pub struct RoutedRegion {
     pub abandoned: bool,
     #[serde(default)]
     pub degraded: bool,
-    /// Whether the region is current, as its nodes last reported. Absent before 0.6.0.
+    /// Whether the region is current, as its nodes last reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub currency: Option<crate::types::Currency>,
     /// A router of the group has announced that it left the region.
@@ -70,13 +70,13 @@ pub struct RoutedRegion {
     /// The time since the last successful probe; null if there was none.
     pub silent_ms: Option<u64>,
     /// How long the router would wait before it leaves the region for its silence. It exceeds the router's setting while
-    /// the path to the region loses packets. Absent before 0.6.0.
+    /// the path to the region loses packets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_after_ms: Option<u64>,
     #[serde(default)]
     pub slow_path: bool,
     pub round_trip_ms: Option<f64>,
-    /// Whether the router has listed the region's tables, which requires `admin_endpoints`. Absent before 0.5.0.
+    /// Whether the router has listed the region's tables, which requires `admin_endpoints`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub knows_tables: Option<bool>,
     /// While the region is not healthy, those of its tables that no healthy region has.

@@ -10,7 +10,7 @@ responses!(DrillLease);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DrillLease {
-    /// False below feature level 4.
+    /// Always true. The drills of release 0.6.0 require it.
     pub is_supported: bool,
     /// Whether the request has acquired, renewed or released the lease.
     pub is_granted: bool,
@@ -27,7 +27,7 @@ pub struct LeaseHolder {
     pub revision: u64,
     /// The lease is revoked, and the cluster is undoing the drill.
     pub is_undoing: bool,
-    /// The regions that the drill disrupts or is about to disrupt. Absent before 0.6.0.
+    /// The regions that the drill disrupts or is about to disrupt.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disrupted_regions: Vec<String>,
 }

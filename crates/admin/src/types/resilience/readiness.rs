@@ -13,7 +13,7 @@ responses!(Readiness);
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Readiness {
     pub regions: Vec<RegionReadiness>,
-    /// The present condition of every application table, by name. Absent before 0.6.0.
+    /// The present condition of every application table, by name.
     #[serde(default)]
     pub assessments: Vec<TableAssessment>,
 }

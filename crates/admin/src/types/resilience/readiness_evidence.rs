@@ -26,7 +26,7 @@ pub struct NodeEvidence {
     pub is_ready: bool,
     /// Whether its `region_failure_policy` is `auto`.
     pub has_auto_policy: bool,
-    /// Whether its release and the feature level let it reactivate a standby without an operator.
+    /// Whether it can reactivate a standby without an operator.
     #[serde(default)]
     pub reactivates_standbys: bool,
     /// The members that the node can reach, including itself.
@@ -69,7 +69,7 @@ pub struct TableLoad {
 pub struct RegionEvidence {
     /// The node's revision of the global state. The greatest one is the newest.
     pub revision: u64,
-    /// Whether a replica forwards requests while it is being backfilled, which requires feature level 4.
+    /// Whether a replica forwards requests while it is being backfilled.
     pub has_takeovers: bool,
     pub global_voters: Vec<u64>,
     /// The regions that have nodes, the oldest first.
@@ -131,7 +131,7 @@ pub struct LocalTableFacts {
     pub name: String,
     /// The replicas of a global table have the same id.
     pub id: u64,
-    /// When the copy was created, from the Unix epoch. Absent before 0.6.0.
+    /// When the copy was created, from the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
     /// One of its partitions has no majority of live voters. False for a strong table.

@@ -81,7 +81,7 @@ pub struct TableResult {
     /// An upper bound of the time in which it accepted no writes, or the applications' requests failed. Null if that was not
     /// measured or had not ended.
     pub rto_ms: Option<u64>,
-    /// A lower bound of its RTO, if only that is known and it exceeds the objective. Stored from feature level 5.
+    /// A lower bound of its RTO, if only that is known and it exceeds the objective.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rto_ms_min: Option<u64>,
     /// An upper bound of its RPO. Null if that is unknown, or unbounded because its only copy was lost.

@@ -1,6 +1,6 @@
 //! The faults without a deadline. The others are in [`crate::fault`].
 //!
-//! Tested by `samples.rs`.
+//! Pinned by the OpenAPI description.
 
 use crate::body::{requests, responses};
 use serde::{Deserialize, Serialize};

@@ -13,7 +13,7 @@ responses!(OutageRecords);
 pub struct OutageRecords {
     /// Oldest first.
     pub records: Vec<OutageRecord>,
-    /// Since when the cluster has recorded every event. Null below feature level 5, where it records none.
+    /// Since when the cluster has recorded every event.
     pub recorded_since_ms: Option<u64>,
     /// The end of the newest record that the cluster has dropped to bound its history. Those of drills do not count.
     pub dropped_until_ms: Option<u64>,

@@ -16,7 +16,6 @@ use crate::archiving::readback::{contradicts_change_log, put_gap_marker};
 use crate::restore::reading::StoredHistory;
 use meridian_archive::ObjectName;
 use meridian_base::Position;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::ScrubFinding;
 
 impl Archiver {
@@ -75,9 +74,7 @@ impl Archiver {
         let state = self.archive.node.control.region_state();
         let base_min = end.next().0;
         let known = state.table_by_id(table).and_then(|it| it.unrepaired_damage(partition));
-        if known.is_some_and(|damage| damage.base_min >= base_min)
-            || !self.archive.node.feature_level().allows(Feature::Manifests)
-        {
+        if known.is_some_and(|damage| damage.base_min >= base_min) {
             return Ok(());
         }
         let finding = ScrubFinding::Suspected { base_min };

@@ -11,7 +11,6 @@ use crate::archiving::log::Interrupted;
 use crate::bundles::pace::Turn;
 use meridian_archive::{BundledSegment, ObjectName, Watermark};
 use meridian_base::Position;
-use meridian_control::feature_level::Feature;
 use meridian_runtime as rt;
 use std::time::Duration;
 
@@ -63,9 +62,7 @@ impl Archiver {
         let partition = self.hosted.spec.partition;
         let table = self.hosted.spec.table;
         let uploads = &self.archive.uploads;
-        if !self.archive.node.feature_level().allows(Feature::IdleWatermarks)
-            || self.is_deleted(&self.archive.node.control.region_state())
-        {
+        if self.is_deleted(&self.archive.node.control.region_state()) {
             return Ok(None);
         }
         let is_idle = tail.is_empty() && closed <= tail.end;

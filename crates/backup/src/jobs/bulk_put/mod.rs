@@ -25,7 +25,6 @@ use crate::jobs::{Attempts, JobError};
 use loader::Loader;
 use meridian_api::backend::{BackendError, ChangeError};
 use meridian_base::boxed;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{BulkCaller, BulkCommand, BulkRecord, BulkRequest, Command};
 use meridian_runtime as rt;
 use std::time::Duration;
@@ -60,9 +59,7 @@ pub async fn run(operation: Operation) {
     };
     operation.archive.fence_ending_job(operation.record.table, operation.term).await;
     tracing::info!(%id, items = loader.progress.processed_items, ?failure, "a bulk put has ended");
-    if operation.archive.node.feature_level().allows(Feature::Cancellation) {
-        loader.progress.uncounted_items_max = loader.uncounted_items_max();
-    }
+    loader.progress.uncounted_items_max = loader.uncounted_items_max();
     let at_ms = operation.archive.node.options.clock.now_ms();
     let progress = Box::new(loader.progress);
     operation.commit(BulkCommand::End { id, at_ms, progress, failure }).await;

@@ -19,7 +19,6 @@ use meridian_admin::types::{
 };
 use meridian_archive::{Undo, UndoAction};
 use meridian_base::{boxed, hex};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     BulkCaller, Command, JobId, Refusal, RewindCommand, RewindCounts, RewindPlan, TableRecord,
 };
@@ -64,8 +63,6 @@ pub async fn call(
         RewindCall::Preview(request) | RewindCall::Start(request) => request,
         RewindCall::Left(left) => &left.rewind,
     };
-    let allowed = archive.node.feature_level().require(Feature::Rewind);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     archive.node.await_region_quorum().await?;
     if let Some(caller) = &caller {
         host.authorize_rewind(&request.table, caller).await?;

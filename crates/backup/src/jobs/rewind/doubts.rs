@@ -1,7 +1,7 @@
 //! Finds the items whose state at the start of the period this region may never have had.
 //!
-//! A write of another region is either in the archive, or a [`MissedWrite`] stands for it. Before feature level 4 there
-//! were no such records, so any later write of another region may hide the state at an earlier time.
+//! A write of another region is either in the archive, or a [`MissedWrite`] stands for it. An upgraded cluster may have
+//! history without such records, in which any later write of another region may hide the state at an earlier time.
 //!
 //! Tested below, by `evaluator/tests/missed.rs` of `meridian-partition`, and by `cluster_tests/backup/rewinds` of
 //! `meridian-node`.

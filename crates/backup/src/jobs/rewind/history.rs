@@ -199,8 +199,8 @@ impl History {
                         return unknown(&reason, Some(&origin));
                     }
                     if is_unrecorded && undo.received_ms().is_some() {
-                        let reason = "that time precedes feature level 4, and a later write of another region to a \
-                                      selected item may hide an earlier one";
+                        let reason = "the cluster did not record missed writes at that time, and a later write of \
+                                      another region to a selected item may hide an earlier one";
                         return unknown(reason, None);
                     }
                 }
@@ -250,9 +250,9 @@ fn predates_missed_write_records(node: &NodeContext, table: &TableRecord, at_ms:
     table.strong().is_none() && is_upgraded(node) && since_ms.is_none_or(|ms| at_ms < ms)
 }
 
-/// Whether the cluster was created below feature level 4.
+/// Whether the cluster has history from before it recorded missed writes.
 pub fn is_upgraded(node: &NodeContext) -> bool {
-    !node.control.global_state().has_safe_defaults()
+    !node.control.global_state().has_always_recorded_misses()
 }
 
 fn filter_label(id: JobId) -> String {

@@ -24,7 +24,6 @@ use crate::archive::Archive;
 use crate::jobs::JobSteps;
 use async_trait::async_trait;
 use executor::Executor;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{Command, JobId, RewindCommand};
 use meridian_replica::tasks::leader_tasks::NextTick;
 use meridian_replica::tasks::region_tasks::{RegionTask, TickTrigger};
@@ -55,7 +54,7 @@ impl Rewinds {
     /// Stores, once, when an upgraded cluster began to record missed writes.
     async fn record_upgrade_time(&self, term: u64) -> Result<(), String> {
         let node = &self.archive.node;
-        if !node.feature_level().allows(Feature::Rewind)
+        if !node.control.global_state().is_supported()
             || !history::is_upgraded(node)
             || node.control.region_state().missed_writes_since_ms().is_some()
         {

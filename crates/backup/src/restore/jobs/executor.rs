@@ -8,7 +8,6 @@ use crate::restore::tables::Requester;
 use async_trait::async_trait;
 use meridian_admin::backend::RestoreKind;
 use meridian_admin::types::Comparison;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, RegionState, RestoreJob, RestoreJobChange, RestoreStep};
 use meridian_control::table::TableStatus;
@@ -124,7 +123,7 @@ impl Procedure for Job {
     const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 
     fn has_deadline(&self) -> bool {
-        self.restores.archive.node.feature_level().allows(Feature::Cancellation)
+        true
     }
 
     async fn next_step(&mut self) -> Result<Step, RestoreError> {

@@ -13,7 +13,6 @@ use meridian_admin::types::OperationState;
 use meridian_admin::types::{self, RestoreJobId, RestoreJobRequest, WrongItem};
 use meridian_base::boxed;
 use meridian_base::limits::TABLES_MAX;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::{
     Command, Refusal, RegionState, RestoreJob, RestoreJobChange, RestorePlan, RestorePurpose,
     RestoreStep, Restored, TableRecord, Verification,
@@ -30,8 +29,6 @@ pub async fn start(
     request: RestoreJobRequest,
 ) -> Result<types::RestoreJob, AdminError> {
     let node = &restores.archive.node;
-    let allowed = node.feature_level().require(Feature::Fencing);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     restores.require_store(request.vault.as_deref())?;
     let default_at_ms = request.default_at_ms;
     let plan = plan_of(request)?;

@@ -52,7 +52,7 @@ pub fn page(visit: &PageRequest) -> Result<Page, Refusal> {
     Ok(Page::new(section, &job.description.title, body).with_controls(controls).live(visit, 1, &[]))
 }
 
-/// `is_green` is absent from the report of an earlier release.
+/// `is_green` is absent if the report does not state it.
 pub fn verdict_badge(verdict: &str, is_green: Option<bool>) -> Html {
     match (verdict, is_green) {
         ("passed", Some(true)) => badge(Tone::Good, "Passed"),

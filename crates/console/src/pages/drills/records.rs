@@ -10,7 +10,6 @@ use futures_util::future::{join, select_ok};
 use maud::{Html, html};
 use meridian_admin::Body;
 use meridian_admin::calls::{self, Call};
-use meridian_admin::client::CallError;
 use meridian_admin::types::{Figure, OutageRecord, OutageRecords, Run, RunKind, Runs, RunsQuery};
 use std::time::Duration;
 
@@ -59,9 +58,6 @@ async fn read<R: Body>(visit: &PageRequest<'_>, call: &Call<R>) -> Result<R, Str
     }
     match select_ok(requests).await {
         Ok((response, _)) => Ok(response),
-        Err(CallError::Refused { status: 404, .. }) => {
-            Err("The release of the nodes keeps no such records. Upgrade the cluster.".to_owned())
-        }
         Err(error) => Err(format!("The records cannot be read: {error}.")),
     }
 }
@@ -115,9 +111,7 @@ fn outage_list(outages: &OutageRecords) -> Html {
             "Apart from drills, there has been none since {}.",
             time(since_ms)
         )),
-        None => widgets::empty_state(
-            "The cluster records outages once its upgrade to 0.6.0 is finalized.",
-        ),
+        None => widgets::empty_state("The cluster has not begun to record outages."),
     }
 }
 

@@ -81,6 +81,7 @@ pub async fn section(visit: &PageRequest<'_>) -> Html {
     }
 }
 
+/// Returns `None` if the region does not have the table.
 async fn read(
     visit: &PageRequest<'_>,
     region: &str,

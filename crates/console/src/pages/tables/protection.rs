@@ -16,9 +16,6 @@ use meridian_client::json::list;
 use meridian_drill::workload::strong::is_strong;
 use serde_json::Value;
 
-/// The feature level that `meridian protect` needs.
-const PROTECTION_LEVEL: u32 = 5;
-
 /// The table's outlook for the loss of each region, from the prediction that has the current assessments.
 fn outlooks<'v>(visit: &'v PageRequest, name: &str) -> Vec<(&'v str, &'v TableOutlook)> {
     let regions = visit.snapshot.readiness.current().into_iter().flat_map(|it| &it.regions);
@@ -61,13 +58,9 @@ pub(super) fn outlook_table(visit: &PageRequest, table: &TableAssessment) -> Htm
     html! { @if !outlooks.is_empty() { (widgets::table("Outlook", &headings, rows)) } }
 }
 
-/// Whether the session and the cluster can use the form. Otherwise replicas are added through the DynamoDB API.
+/// Whether the session can use the form. Otherwise replicas are added through the DynamoDB API.
 pub(super) fn is_offered(visit: &PageRequest, name: &str) -> bool {
-    let views = visit.snapshot.regions.values().filter_map(|region| region.latest());
-    let level = views.filter_map(|view| view.status.feature_level).max();
-    visit.may_read
-        && is_application_table(name)
-        && level.is_none_or(|level| level >= PROTECTION_LEVEL)
+    visit.may_read && is_application_table(name)
 }
 
 /// `table` is the description in `region`. The form is not refreshed, because that would discard input.

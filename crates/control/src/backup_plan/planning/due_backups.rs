@@ -2,7 +2,6 @@
 
 use super::{Planning, backup_name};
 use crate::backup_plan::Plan;
-use crate::feature_level::Feature;
 use crate::region::{NewRun, ScheduledRun};
 use meridian_base::TableId;
 use std::collections::BTreeMap;
@@ -45,7 +44,7 @@ impl Planning<'_> {
                 bytes: 0,
                 at_ms: self.now_ms,
                 received_ms: None,
-                may_share: self.global.feature_level().allows(Feature::Manifests),
+                may_share: true,
             });
         }
         missing

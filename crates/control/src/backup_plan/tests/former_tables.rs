@@ -91,8 +91,8 @@ fn only_the_backups_of_another_region_displace_those_of_this_one() {
 }
 
 #[test]
-fn a_deleted_table_keeps_its_last_backups_until_the_upgrade_is_finalized() {
-    let mut world = World::at(FeatureLevel(3));
+fn a_deleted_table_keeps_its_last_backups_until_the_hold_is_released() {
+    let mut world = World::at(FeatureLevel::LATEST);
     world.regions[0].active_table("prod-orders");
     world.regions[0].active_table("prod-gone");
     world.apply(settings(last(3)));
@@ -100,6 +100,27 @@ fn a_deleted_table_keeps_its_last_backups_until_the_upgrade_is_finalized() {
     world.delete("prod-gone");
     world.days(5, &[0]);
     assert_eq!(world.dates(0, "prod-gone").len(), 3);
+    assert_eq!(world.dates(0, "prod-orders").len(), 3, "other backups still expire");
+    world.global.done(global::Command::ReleaseOldBackups);
+    world.days(1, &[0]);
+    assert_eq!(world.dates(0, "prod-gone").len(), 1);
+}
+
+#[test]
+fn the_hold_keeps_the_backups_that_another_region_has_superseded() {
+    let mut world = World::new();
+    world.global.finalize(FeatureLevel::LATEST);
+    world.global.state.has_backup_hold = true;
+    world.global_table("prod-shared");
+    world.apply(weekly_runs(daily(3)));
+    world.days(21, &[0, 1]);
+    let before = world.dates(0, "prod-shared").len();
+    world.apply(PlanSettings { region: Some("b".into()), ..weekly_runs(daily(3)) });
+    world.days(21, &[1, 0]);
+    assert_eq!(world.dates(0, "prod-shared").len(), before);
+    world.global.done(global::Command::ReleaseOldBackups);
+    world.days(7, &[1, 0]);
+    assert!(world.dates(0, "prod-shared").is_empty());
 }
 
 #[test]

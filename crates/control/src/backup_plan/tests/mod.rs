@@ -55,7 +55,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        World::at(FeatureLevel::LATEST)
+        World::at(FeatureLevel::FLOOR)
     }
 
     fn at(level: FeatureLevel) -> Self {
@@ -415,7 +415,9 @@ fn a_removed_plan_deletes_nothing_even_if_its_name_returns() {
 #[test]
 fn the_last_copied_and_the_last_tested_backup_stay_and_lateness_is_reported() {
     let restore_test = Some("30 3 * * *".to_owned().try_into().unwrap());
-    let mut world = World::at(FeatureLevel(3));
+    let mut world = World::at(crate::tests::level_of(include_bytes!(
+        "../../../samples/plan-global-state-1.bin"
+    )));
     world.regions[0].active_table("prod-orders");
     world.apply(PlanSettings { vault: Some("v".into()), restore_test, ..settings(daily(1)) });
     let copied = |id| {

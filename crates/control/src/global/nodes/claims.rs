@@ -7,7 +7,6 @@
 //!
 //! Tested below.
 
-use crate::feature_level::Feature;
 use crate::global::{CommandResult, Done, GlobalState, Refusal};
 use crate::node::{NodeAddresses, NodeState};
 use meridian_base::NodeId;
@@ -31,9 +30,6 @@ impl GlobalState {
         zone: &str,
         addresses: &NodeAddresses,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::AutoJoin) {
-            return Err(Refusal::NotFinalized);
-        }
         match self.nodes.get(&id) {
             None if claim.incarnation > 0 => return Err(Refusal::NodeNotFound),
             None => {}
@@ -76,13 +72,8 @@ mod tests {
     fn finalized() -> Cluster {
         let mut cluster = Cluster::of(&["a", "b"], 3);
         let confirmed = cluster.state.members().collect();
-        cluster.done(Command::RaiseFeatureLevel { level: FeatureLevel::LATEST, confirmed });
+        cluster.done(Command::RaiseFeatureLevel { level: FeatureLevel::FLOOR, confirmed });
         cluster
-    }
-
-    #[test]
-    fn nothing_is_claimed_below_the_feature_level() {
-        assert_eq!(Cluster::of(&["a"], 3).refused(claim(4, 10, 0)), Refusal::NotFinalized);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! - A change of status is recorded by its own log entry, so recording neither delays it nor makes it fail.
 //! - Observations of one region with the same `restored_ms` and overlapping times belong to one outage.
 //! - An outage whose routers have vanished expires. A router can reopen it until the region has a newer one.
-//! - Nothing is stored before [`OutageCommand::Begin`], which requires `Feature::OutageRecords`.
+//! - Nothing is stored before [`OutageCommand::Begin`].
 //!
 //! Tested by `tests.rs`.
 
@@ -15,7 +15,6 @@ mod tests;
 use super::operations::Kind;
 use super::{CommandResult, Done, GlobalState, Refusal, RegionRecord, RegionStatus};
 use crate::collections::shared::Shared;
-use crate::feature_level::Feature;
 use crate::outages::{Copies, DrillMark, History, Impact, Observation, Outage, Return, Stranded};
 use crate::table::ReplicaStatus;
 use serde::{Deserialize, Serialize};
@@ -83,7 +82,6 @@ impl GlobalState {
     }
 
     pub(super) fn change_outages(&mut self, command: &OutageCommand) -> CommandResult {
-        self.feature_level.require(Feature::OutageRecords).map_err(|_| Refusal::NotFinalized)?;
         match command {
             OutageCommand::Begin { at_ms } => self.begin_recording(*at_ms),
             OutageCommand::Observe(_) if !self.records_outages() => {

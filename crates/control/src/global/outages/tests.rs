@@ -19,7 +19,7 @@ fn command(command: OutageCommand) -> Command {
 fn recording() -> Cluster {
     let mut cluster = Cluster::of(&["a", "b"], 1);
     cluster.add_table("global", &["a", "b"]);
-    cluster.finalize(FeatureLevel(5));
+    cluster.finalize(FeatureLevel::FLOOR);
     cluster.done(command(OutageCommand::Begin { at_ms: 2 }));
     cluster
 }
@@ -113,15 +113,12 @@ fn what_a_monitor_measured_in_a_lost_region_outlasts_later_stalls() {
 }
 
 #[test]
-fn nothing_is_stored_below_level_5_and_an_outage_in_progress_is_adopted() {
+fn an_outage_in_progress_is_adopted_when_recording_begins() {
     let mut cluster = Cluster::of(&["a", "b"], 1);
-    cluster.finalize(FeatureLevel(4));
-    let begin = command(OutageCommand::Begin { at_ms: 50 });
-    assert_eq!(cluster.refused(begin.clone()), Refusal::NotFinalized);
+    cluster.finalize(FeatureLevel::FLOOR);
     set_status(&mut cluster, RegionStatus::Lost, 10);
     assert_eq!(cluster.state.outages(), &History::default());
-    cluster.finalize(FeatureLevel(5));
-    cluster.done(begin);
+    cluster.done(command(OutageCommand::Begin { at_ms: 50 }));
     assert_eq!(cluster.state.outages().recorded_since_ms, Some(50));
     assert_eq!(outages(&cluster)[0].lost_ms, Some(10));
 }
@@ -299,7 +296,7 @@ proptest! {
 fn an_outage_records_that_its_region_was_an_empty_witness() {
     for is_witness in [false, true] {
         let mut cluster = Cluster::of(&["a", "b"], 1);
-        cluster.finalize(FeatureLevel(5));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.done(command(OutageCommand::Begin { at_ms: 2 }));
         cluster.done(Command::SetWitness { region: "a".to_owned(), is_witness });
         set_status(&mut cluster, RegionStatus::Lost, 10);

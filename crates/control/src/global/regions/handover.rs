@@ -10,7 +10,6 @@
 //!
 //! Tested below.
 
-use crate::feature_level::Feature;
 use crate::global::{CommandResult, Done, GlobalState, Refusal, RegionStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -91,7 +90,6 @@ impl GlobalState {
         completion: &Completion,
     ) -> CommandResult {
         let Completion { region: name, expected_epoch, handover_epoch, at_ms, .. } = completion;
-        self.require_handovers()?;
         let region = self.region_at_epoch(name, *expected_epoch)?;
         let is_current = |proven: &BTreeSet<String>| {
             region.handover.epoch == *handover_epoch
@@ -126,7 +124,6 @@ impl GlobalState {
     /// Advances the handover epoch beyond `fenced`. That epoch can be ahead of the record if the region was added
     /// again, or the global group was replaced.
     pub(in crate::global) fn cancel_handover(&mut self, name: &str, fenced: u64) -> CommandResult {
-        self.require_handovers()?;
         let handover = &mut self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?.handover;
         handover.epoch = handover.epoch.max(fenced.saturating_add(1));
         Ok(Done::Changed)
@@ -140,7 +137,6 @@ impl GlobalState {
 
     pub(in crate::global) fn start_drain(&mut self, start: &DrainStart) -> CommandResult {
         let DrainStart { region: name, target, expected_epoch, completed, at_ms } = start;
-        self.require_handovers()?;
         let region = self.region_at_epoch(name, *expected_epoch)?;
         if region.handover.completed != *completed || self.region_draining_to(name).is_some() {
             return Err(Refusal::StaleHandover);
@@ -154,7 +150,6 @@ impl GlobalState {
         name: &str,
         expected_epoch: u64,
     ) -> CommandResult {
-        self.require_handovers()?;
         self.region_at_epoch(name, expected_epoch)?;
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
         if !matches!(region.status, RegionStatus::Draining { .. }) {
@@ -164,14 +159,12 @@ impl GlobalState {
         Ok(Done::Epoch(region.epoch))
     }
 
-    fn require_handovers(&self) -> Result<(), Refusal> {
-        self.feature_level.require(Feature::Handovers).map_err(|_| Refusal::NotFinalized)
-    }
-
     /// Records what later handovers must know about a region's change of status from `before`.
     pub(in crate::global) fn record_status_change(&mut self, moved: &str, before: RegionStatus) {
-        let has_handovers = self.feature_level.allows(Feature::Handovers);
-        let Some(region) = self.regions.get_mut(moved).filter(|_| has_handovers) else { return };
+        if !self.rules().has_handovers {
+            return;
+        }
+        let Some(region) = self.regions.get_mut(moved) else { return };
         match (before, &region.status) {
             (RegionStatus::Draining { target }, RegionStatus::Evacuated) => {
                 region.handover.evacuated_to = Some(target);
@@ -197,12 +190,12 @@ mod tests {
     use crate::global::Command;
     use crate::global::tests::Cluster;
     use crate::region;
-    use crate::tests::check;
+    use crate::tests::{check, level_of};
     use RegionStatus::{Active, Draining, Evacuated, Lost, Recovering};
 
     fn cluster() -> Cluster {
         let mut cluster = Cluster::of(&["a", "b", "c"], 0);
-        cluster.done(Command::RaiseFeatureLevel { level: FeatureLevel(3), confirmed: Vec::new() });
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster
     }
 
@@ -282,18 +275,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_stored_below_feature_level_3() {
-        let mut cluster = Cluster::of(&["a", "b", "c"], 0);
-        evacuate(&mut cluster, "a");
-        evacuate(&mut cluster, "b");
-        assert_eq!(cluster.refused(cancel(0)), Refusal::NotFinalized);
-        assert_eq!(cluster.refused(complete(&cluster, 0, None)), Refusal::NotFinalized);
-        assert!(cluster.state.regions.values().all(|region| region.handover.is_unused()));
-    }
-
-    #[test]
     fn handovers_match_their_samples() {
-        let mut cluster = cluster();
+        let sample = include_bytes!("../../../samples/handover-state-3.bin");
+        let mut cluster = Cluster::of(&["a", "b", "c"], 0);
+        cluster.finalize(level_of(sample));
         let interrupt = Command::InterruptDrain { region: "a".to_owned(), expected_epoch: 2 };
         let commands = [cancel(0), complete(&cluster, 1, Some(&["b", "c"])), interrupt];
         let sample = include_bytes!("../../../samples/handover-commands-1.bin");

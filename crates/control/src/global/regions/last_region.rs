@@ -1,7 +1,7 @@
 //! The failure of the last region that serves its tables, and the *standby* that is reactivated in its place.
 //!
 //! These functions guide proposers. Applying a command checks only that some region takes traffic, so they also protect
-//! a cluster whose feature level has no witnesses.
+//! a cluster that has not declared its witnesses.
 //!
 //! Tested below.
 
@@ -55,10 +55,10 @@ impl GlobalState {
         names.into_iter().filter_map(|name| self.regions.get_key_value(name)).collect()
     }
 
-    /// The commands that make a standby Active without a proof, and then apply `loss` to the failed region. With
-    /// `Feature::Fencing` they form one log entry, whose completed handover makes the routers return.
-    pub fn reactivation_commands(&self, name: &str, loss: Command, at_ms: u64) -> Vec<Command> {
-        let Some(standby) = self.regions.get(name) else { return vec![loss] };
+    /// The command that makes a standby Active without a proof, and then applies `loss` to the failed region. It is
+    /// one log entry, whose completed handover makes the routers return.
+    pub fn reactivation_command(&self, name: &str, loss: Command, at_ms: u64) -> Command {
+        let Some(standby) = self.regions.get(name) else { return loss };
         let region = name.to_owned();
         let mut expected_epoch = standby.epoch;
         let mut commands = Vec::new();
@@ -72,11 +72,6 @@ impl GlobalState {
             });
             expected_epoch += 1;
         }
-        if !self.has_conditional_commands() {
-            let to = RegionStatus::Active;
-            commands.extend([Command::SetRegionState { region, to, expected_epoch, at_ms }, loss]);
-            return commands;
-        }
         let completion = Completion {
             region,
             expected_epoch,
@@ -87,7 +82,7 @@ impl GlobalState {
             at_ms,
         };
         commands.extend([Command::CompleteHandover(completion), loss]);
-        vec![Command::If { expected: Vec::new(), commands }]
+        Command::If { expected: Vec::new(), commands }
     }
 }
 
@@ -99,10 +94,10 @@ mod tests {
     use crate::global::{AutoPolicy, Completed, Refusal};
 
     /// The regions `a` and `b` have a table, and `a` is Evacuated. `w` has no tables, and no role.
-    fn evacuated(level: u32) -> Cluster {
+    fn evacuated() -> Cluster {
         let mut cluster = Cluster::of(&["w", "a", "b"], 1);
         cluster.add_table("t", &["a", "b"]);
-        cluster.finalize(FeatureLevel(level));
+        cluster.finalize(FeatureLevel::FLOOR);
         assert!(cluster.state.standbys("b").is_empty());
         cluster.moved("a", RegionStatus::Draining { target: "b".to_owned() }).unwrap();
         cluster.moved("a", RegionStatus::Evacuated).unwrap();
@@ -116,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_region_without_tables_does_not_replace_the_last_serving_one() {
-        let mut cluster = evacuated(4);
+        let mut cluster = evacuated();
         for (by, since_ms) in [("a", 1_000), ("w", 2_000)] {
             cluster.done(Command::ReportSilence {
                 by: by.to_owned(),
@@ -134,23 +129,14 @@ mod tests {
 
     #[test]
     fn one_entry_reactivates_the_standby_and_releases_the_routers() {
-        let mut cluster = evacuated(3);
-        let [stale] = &cluster.state.reactivation_commands("a", loss(7), 50)[..] else { panic!() };
-        assert_eq!(cluster.refused(stale.clone()), Refusal::StaleEpoch { current: 1 });
-        let [entry] = &cluster.state.reactivation_commands("a", loss(1), 50)[..] else { panic!() };
-        cluster.done(entry.clone());
+        let mut cluster = evacuated();
+        let stale = cluster.state.reactivation_command("a", loss(7), 50);
+        assert_eq!(cluster.refused(stale), Refusal::StaleEpoch { current: 1 });
+        let entry = cluster.state.reactivation_command("a", loss(1), 50);
+        cluster.done(entry);
         let standby = &cluster.state.regions["a"];
         assert_eq!((&standby.status, standby.restored_ms), (&RegionStatus::Active, Some(50)));
         assert_eq!(standby.handover.completed, Some(Completed { epoch: 0, is_proven: false }));
         assert_eq!(cluster.state.regions["b"].status, RegionStatus::Lost);
-    }
-
-    #[test]
-    fn a_standby_is_reactivated_in_steps_below_feature_level_3() {
-        let mut cluster = evacuated(2);
-        for command in cluster.state.reactivation_commands("a", loss(1), 50) {
-            cluster.done(command);
-        }
-        assert!(cluster.state.is_last_serving_region("a"));
     }
 }

@@ -9,7 +9,6 @@
 //!
 //! Tested below.
 
-use crate::feature_level::Feature;
 use crate::global::{Command, CommandResult, Done, GlobalState, Refusal, RegionStatus};
 use meridian_base::NodeId;
 use serde::{Deserialize, Serialize};
@@ -33,14 +32,6 @@ impl GlobalState {
         at_ms: u64,
     ) -> Command {
         let region = region.to_owned();
-        if !self.feature_level.allows(Feature::AutomaticLosses) {
-            return Command::SetRegionState {
-                region,
-                to: RegionStatus::Lost,
-                expected_epoch,
-                at_ms,
-            };
-        }
         let decided_by = if self.has_majority_in_one_region(voters) {
             AutomaticLoss::OneRegion
         } else {
@@ -50,7 +41,7 @@ impl GlobalState {
     }
 
     /// Whether one region can decide without the others, given the voters of the global group.
-    pub fn has_majority_in_one_region(&self, voters: &[NodeId]) -> bool {
+    fn has_majority_in_one_region(&self, voters: &[NodeId]) -> bool {
         let votes =
             |name: &String| self.nodes_of(name).filter(|(id, _)| voters.contains(id)).count();
         self.regions.keys().any(|name| 2 * votes(name) > voters.len())
@@ -63,7 +54,6 @@ impl GlobalState {
         decided_by: AutomaticLoss,
         at_ms: u64,
     ) -> CommandResult {
-        self.require_automatic_losses()?;
         let done = self.set_region_state(name, &RegionStatus::Lost, expected_epoch, at_ms)?;
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
         region.automatic_loss = Some(decided_by);
@@ -76,7 +66,6 @@ impl GlobalState {
         name: &str,
         expected_epoch: u64,
     ) -> CommandResult {
-        self.require_automatic_losses()?;
         self.region_at_epoch(name, expected_epoch)?;
         let region = self.regions.get_mut(name).ok_or(Refusal::RegionNotFound)?;
         if region.status != RegionStatus::Lost {
@@ -87,10 +76,6 @@ impl GlobalState {
         region.epoch += 1;
         Ok(Done::Epoch(region.epoch))
     }
-
-    fn require_automatic_losses(&self) -> Result<(), Refusal> {
-        self.feature_level.require(Feature::AutomaticLosses).map_err(|_| Refusal::NotFinalized)
-    }
 }
 
 #[cfg(test)]
@@ -100,9 +85,9 @@ mod tests {
     use crate::global::tests::Cluster;
     use crate::tests::check;
 
-    fn cluster(level: u32) -> Cluster {
+    fn cluster() -> Cluster {
         let mut cluster = Cluster::of(&["a", "b"], 0);
-        cluster.finalize(FeatureLevel(level));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster
     }
 
@@ -121,7 +106,7 @@ mod tests {
 
     #[test]
     fn an_automatic_loss_is_recorded_until_the_region_is_active() {
-        let mut cluster = cluster(5);
+        let mut cluster = cluster();
         cluster.done(mark());
         cluster.moved("b", RegionStatus::Recovering).unwrap();
         assert_eq!(cluster.state.regions["b"].automatic_loss, Some(AutomaticLoss::OneRegion));
@@ -132,7 +117,7 @@ mod tests {
 
     #[test]
     fn an_operator_takes_over_an_automatic_loss() {
-        let mut cluster = cluster(5);
+        let mut cluster = cluster();
         cluster.done(mark());
         assert_eq!(cluster.done(confirm(2)), Done::Epoch(3));
         let region = &cluster.state.regions["b"];
@@ -140,17 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_recorded_below_feature_level_5() {
-        let mut cluster = cluster(4);
-        assert_eq!(cluster.refused(mark()), Refusal::NotFinalized);
-        assert_eq!(cluster.refused(confirm(1)), Refusal::NotFinalized);
-    }
-
-    #[test]
     fn losses_match_their_samples() {
         let sample = include_bytes!("../../../samples/loss-commands-1.bin");
         check("loss-commands-1", sample, &[mark(), confirm(2)]);
-        let mut cluster = cluster(5);
+        let mut cluster = cluster();
         cluster.done(mark());
         check(
             "loss-state-3",

@@ -6,7 +6,6 @@
 //!   therefore either prevents the removal or finds it complete.
 //! - The steps are part of that command's meaning. Changing them changes how stored entries are replayed.
 
-use crate::feature_level::Feature;
 use crate::global::{
     Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus,
 };
@@ -22,7 +21,7 @@ impl GlobalTable {
             && !self.has_undrained_replica(region)
     }
 
-    /// Whether another region has a Deleting replica that it certainly has not deleted yet. Requires `Feature::Fencing`.
+    /// Whether another region has a Deleting replica that it certainly has not deleted yet.
     fn has_undrained_replica(&self, region: &str) -> bool {
         !self.generations.is_empty()
             && self
@@ -56,21 +55,20 @@ impl GlobalState {
     }
 
     /// The next commands that remove a Lost region's replica of a table; empty when nothing remains to be done.
-    pub fn retirement_steps(&self, name: &str, region: &str, at_ms: u64) -> Vec<Command> {
+    fn retirement_steps(&self, name: &str, region: &str, at_ms: u64) -> Vec<Command> {
         let table = self.tables.get(name).filter(|table| table.strong.is_none());
         let Some(table) =
             table.filter(|it| it.replicas.contains_key(region) && !it.is_lost_with(region))
         else {
             return Vec::new();
         };
-        if self.has_conditional_commands() && table.status_in(region) == Some(ReplicaStatus::Active)
-        {
+        if table.status_in(region) == Some(ReplicaStatus::Active) {
             // This command also keeps the replicas that hold the only remaining data of the table.
             return vec![self.replica_removal_command(name, region)];
         }
         let mut steps = Vec::new();
         if table.other_replica(region, ReplicaStatus::Active).is_none()
-            && !self.supports_takeovers()
+            && !self.rules().has_takeovers
         {
             // Incomplete replicas hold the only remaining data, and would be discarded once the rebuilt region reports the
             // table missing.
@@ -92,9 +90,6 @@ impl GlobalState {
         expected_epoch: u64,
         at_ms: u64,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::RegionRetirement) {
-            return Err(Refusal::NotFinalized);
-        }
         let status = &self.region_at_epoch(region, expected_epoch)?.status;
         if *status != RegionStatus::Lost {
             return Err(Refusal::IllegalMove { from: status.clone() });
@@ -105,7 +100,7 @@ impl GlobalState {
         next.record_lost_replicas(region);
         next.abandon_deliveries(region, at_ms);
         for (name, table, _) in self.tables_of(region) {
-            if self.supports_takeovers() && table.is_partial() && table.is_lost_with(region) {
+            if self.rules().has_takeovers && table.is_partial() && table.is_lost_with(region) {
                 // The next incarnation would create an empty replica that nothing can fill.
                 next.tables.remove(name);
             }
@@ -134,7 +129,7 @@ mod tests {
     use meridian_base::TableId;
 
     /// Region "a" is Lost at epoch 2. "shared" has complete replicas elsewhere, "copying" incomplete ones, and "alone" none.
-    fn with_lost_region(level: FeatureLevel) -> Cluster {
+    fn with_lost_region() -> Cluster {
         let mut cluster = Cluster::of(&["a", "b", "c"], 2);
         for (id, name) in (1..).zip(["shared", "copying", "alone"]) {
             let name = name.into();
@@ -162,7 +157,7 @@ mod tests {
                 at_ms: 3,
             });
         }
-        cluster.finalize(level);
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.moved("a", RegionStatus::Lost).unwrap();
         cluster
     }
@@ -173,14 +168,16 @@ mod tests {
 
     #[test]
     fn one_command_removes_the_replicas_and_nodes_and_fences_a_failback() {
-        let mut cluster = with_lost_region(FeatureLevel(3));
+        let mut cluster = with_lost_region();
         cluster.done(retire(2));
         assert_eq!(cluster.state.nodes_of("a").count(), 0);
         assert_eq!(cluster.state.members().count(), 4);
-        for name in ["shared", "copying"] {
+        for (name, status) in
+            [("shared", ReplicaStatus::Active), ("copying", ReplicaStatus::Creating)]
+        {
             let statuses =
                 ["a", "b", "c"].map(|region| cluster.state.tables()[name].status_in(region));
-            assert_eq!(statuses, [None, Some(ReplicaStatus::Active), Some(ReplicaStatus::Active)]);
+            assert_eq!(statuses, [None, Some(status), Some(status)]);
         }
         assert!(cluster.state.tables()["alone"].is_lost_with("a"));
         let region = "a".into();
@@ -191,7 +188,7 @@ mod tests {
 
     #[test]
     fn an_unknown_node_is_removed_with_the_incarnation_of_its_region() {
-        let mut cluster = with_lost_region(FeatureLevel::LATEST);
+        let mut cluster = with_lost_region();
         let old = cluster.state.regions()["a"].id;
         let new = RegionId { incarnation: old.incarnation + 1, ..old };
         let removed = |cluster: &Cluster| {
@@ -208,7 +205,7 @@ mod tests {
 
     #[test]
     fn a_failback_fences_a_delayed_retirement() {
-        let mut cluster = with_lost_region(FeatureLevel::LATEST);
+        let mut cluster = with_lost_region();
         cluster.moved("a", RegionStatus::Recovering).unwrap();
         assert_eq!(cluster.refused(retire(2)), Refusal::StaleEpoch { current: 3 });
         assert_eq!(
@@ -218,8 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_requires_level_3_and_matches_its_sample() {
-        assert_eq!(with_lost_region(FeatureLevel(2)).refused(retire(2)), Refusal::NotFinalized);
+    fn the_command_matches_its_sample() {
         let sample = include_bytes!("../../../samples/retirement-command-1.bin").trim_ascii_end();
         assert_eq!(retire(2).encode(), sample);
         assert_eq!(Command::decode(sample), Ok(retire(2)));

@@ -6,7 +6,6 @@
 //!
 //! Tested below.
 
-use crate::feature_level::Feature;
 use crate::global::{CommandResult, Done, GlobalState, Refusal};
 
 impl GlobalState {
@@ -31,7 +30,6 @@ impl GlobalState {
     /// Sets or clears the role. The proposer must check that the region has no regional tables, which this state does
     /// not list.
     pub(in crate::global) fn set_witness(&mut self, name: &str, is_witness: bool) -> CommandResult {
-        self.feature_level.require(Feature::WitnessRole).map_err(|_| Refusal::NotFinalized)?;
         if is_witness {
             self.check_new_witness(name)?;
         }
@@ -70,9 +68,7 @@ mod tests {
     fn cluster() -> Cluster {
         let mut cluster = Cluster::of(&["w", "a", "b"], 1);
         cluster.add_table("t", &["a", "b"]);
-        cluster.finalize(FeatureLevel(4));
-        assert_eq!(cluster.refused(declare("w")), Refusal::NotFinalized);
-        cluster.finalize(FeatureLevel(5));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.done(declare("w"));
         cluster
     }
@@ -101,7 +97,7 @@ mod tests {
     #[test]
     fn a_region_that_traffic_needs_cannot_become_a_witness() {
         let mut cluster = Cluster::of(&["a", "b"], 1);
-        cluster.finalize(FeatureLevel(5));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.moved("a", RegionStatus::Draining { target: "b".to_owned() }).unwrap();
         assert_eq!(cluster.refused(declare("b")), Refusal::StaleOperation);
         cluster.moved("a", RegionStatus::Evacuated).unwrap();
@@ -113,7 +109,7 @@ mod tests {
         let sample = include_bytes!("../../../samples/witness-command-1.bin");
         check("witness-command-1", sample, &[declare("b")]);
         let mut cluster = Cluster::of(&["a", "b"], 0);
-        cluster.finalize(FeatureLevel(5));
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster.done(declare("b"));
         let sample = include_bytes!("../../../samples/witness-state-3.bin");
         check("witness-state-3", sample, &[cluster.state]);

@@ -7,7 +7,6 @@
 //!
 //! Tested by `global/tests.rs`.
 
-use crate::feature_level::Feature;
 use crate::global::{
     Command, CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus, Replica,
 };
@@ -42,7 +41,7 @@ impl GlobalState {
                 self.create_global_table(name, *table, definition, region, home)
             }
             Command::AddReplica { name, region, at_ms } => self.add_replica(name, region, *at_ms),
-            Command::ReplicaActive { name, region, at_ms } if self.supports_takeovers() => {
+            Command::ReplicaActive { name, region, at_ms } if self.rules().has_takeovers => {
                 self.activate_replica(name, region, *at_ms)
             }
             Command::ReplicaActive { name, region, at_ms } => {
@@ -97,6 +96,7 @@ impl GlobalState {
             | Command::DrainNode { .. }
             | Command::ChangeIdentities(_)
             | Command::RaiseFeatureLevel { .. }
+            | Command::ReleaseOldBackups
             | Command::CompleteHandover(_)
             | Command::CancelHandover { .. }
             | Command::StartDrain(_)
@@ -154,20 +154,18 @@ impl GlobalState {
             return Err(Refusal::IllegalMove { from: record.status.clone() });
         }
         self.check_not_witness(region)?;
-        let has_deleted_replica_removal =
-            self.feature_level().allows(Feature::DeletedReplicaRemoval);
-        let keeps_partial = self.supports_takeovers();
+        let rules = self.rules();
         let inherited =
             self.tables.get(name).and_then(|it| self.inherited_settings(name, it.table, region));
         let table = self
             .tables
             .get_mut(name)
-            .filter(|it| !(has_deleted_replica_removal && it.is_deleting()));
+            .filter(|it| !(rules.removes_deleted_replicas && it.is_deleting()));
         let table = table.ok_or(Refusal::TableNotFound)?;
         if let Some(replica) = table.replicas.get(region) {
             return Err(Refusal::ReplicaInUse { status: replica.status });
         }
-        if keeps_partial && table.is_partial() {
+        if rules.has_takeovers && table.is_partial() {
             return Err(Refusal::Partial);
         }
         let replica = Replica { status: ReplicaStatus::Creating, since_ms: at_ms };
@@ -243,12 +241,9 @@ impl GlobalState {
         Ok(table.advance_version())
     }
 
-    /// The command that reports a region's replica of a table as deleted. It includes the replica's identity only at a
-    /// feature level at which every node checks that identity.
+    /// The command that reports a region's replica of a table as deleted.
     pub fn replica_removal_command(&self, name: &str, region: &str) -> Command {
-        let has_deleted_replica_removal =
-            self.feature_level().allows(Feature::DeletedReplicaRemoval);
-        let known = self.tables.get(name).filter(|_| has_deleted_replica_removal);
+        let known = self.tables.get(name);
         let replica = known.and_then(|known| known.replicas.get(region));
         let table = known.map(|known| known.table);
         let since_ms = replica.map(|one| one.since_ms);
@@ -267,10 +262,7 @@ impl GlobalState {
         region: &str,
         id: Option<(TableId, u64)>,
     ) -> CommandResult {
-        let has_deleted_replica_removal =
-            self.feature_level().allows(Feature::DeletedReplicaRemoval);
-        let has_conditional_commands = self.has_conditional_commands();
-        let keeps_partial = self.supports_takeovers();
+        let rules = self.rules();
         let table =
             self.tables.get_mut(name).filter(|known| id.is_none_or(|id| id.0 == known.table));
         let table = table.ok_or(Refusal::TableNotFound)?;
@@ -279,7 +271,7 @@ impl GlobalState {
         let status = replica.ok_or(Refusal::ReplicaNotFound)?.status;
         match status {
             ReplicaStatus::Deleting => {}
-            ReplicaStatus::Active if has_deleted_replica_removal && id.is_some() => {}
+            ReplicaStatus::Active if rules.removes_deleted_replicas && id.is_some() => {}
             ReplicaStatus::Creating | ReplicaStatus::CreationFailed | ReplicaStatus::Active => {
                 return Err(Refusal::ReplicaInUse { status });
             }
@@ -287,23 +279,23 @@ impl GlobalState {
         table.replicas.remove(region);
         table.drained.remove(region);
         table.unfilled.remove(region);
-        if has_deleted_replica_removal && !has_conditional_commands {
+        if rules.removes_deleted_replicas && !rules.has_fencing {
             table.former_replicas.insert(region.to_owned());
         }
         table.definition.drop_replica(region);
-        let is_discarding = if status == ReplicaStatus::Active && keeps_partial {
+        let is_discarding = if status == ReplicaStatus::Active && rules.has_takeovers {
             table.keep_undrained_replicas();
             table.is_deleting()
-        } else if status == ReplicaStatus::Active && has_conditional_commands {
+        } else if status == ReplicaStatus::Active && rules.has_fencing {
             table.keep_last_copies();
             table.is_deleting()
         } else if status == ReplicaStatus::Active {
             table.discard_replicas_without_source()
         } else {
-            has_deleted_replica_removal && table.is_deleting()
+            rules.removes_deleted_replicas && table.is_deleting()
         };
         // Without the record, the last replica would stay as a regional table.
-        if table.replicas.len() > 1 || is_discarding || keeps_partial && table.is_partial() {
+        if table.replicas.len() > 1 || is_discarding || rules.has_takeovers && table.is_partial() {
             return Ok(table.advance_version());
         }
         self.tables.remove(name);
@@ -316,7 +308,7 @@ impl GlobalState {
         expected_version: u64,
         definition: &TableDefinition,
     ) -> CommandResult {
-        let allows_ttl = self.feature_level().allows(Feature::OrdinaryStrongTables);
+        let allows_ttl = self.rules().has_ordinary_strong_tables;
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         if table.version != expected_version {
             return Err(Refusal::StaleVersion { current: table.version });
@@ -333,9 +325,6 @@ impl GlobalState {
     }
 
     fn set_rpo_limit(&mut self, name: &str, id: TableId, limit: Option<RpoLimit>) -> CommandResult {
-        if !self.feature_level().allows(Feature::RpoLimit) {
-            return Err(Refusal::NotFinalized);
-        }
         let table = self.tables.get_mut(name).filter(|known| known.table == id);
         let table = table.ok_or(Refusal::TableNotFound)?;
         if table.rpo_limit == limit {
@@ -355,29 +344,6 @@ impl GlobalTable {
     pub(crate) fn is_deleting(&self) -> bool {
         !self.replicas.is_empty()
             && self.replicas.values().all(|replica| replica.status == ReplicaStatus::Deleting)
-    }
-
-    /// Without an Active replica, the incomplete and undrained replicas hold the only remaining data of the table. Below
-    /// `Feature::Takeovers`, they all become Active.
-    fn keep_last_copies(&mut self) {
-        if self.has_replica(ReplicaStatus::Active) {
-            return;
-        }
-        for (region, replica) in &mut self.replicas {
-            if replica.status != ReplicaStatus::CreationFailed && !self.drained.contains(region) {
-                replica.status = ReplicaStatus::Active;
-            }
-        }
-    }
-
-    /// Deletes the replicas that were added concurrently with the deletion of the last Active one, and can therefore
-    /// never be backfilled. Returns whether there are any.
-    fn discard_replicas_without_source(&mut self) -> bool {
-        if self.has_replica(ReplicaStatus::Active) || !self.has_replica(ReplicaStatus::Creating) {
-            return false;
-        }
-        self.replicas.values_mut().for_each(|replica| replica.status = ReplicaStatus::Deleting);
-        true
     }
 
     pub(in crate::global) fn advance_version(&mut self) -> Done {

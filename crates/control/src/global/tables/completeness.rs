@@ -2,12 +2,11 @@
 //!
 //! # Invariants
 //!
-//! - With `Feature::Takeovers`, only `ReplicaActive` makes a replica Active that was never complete.
+//! - Only `ReplicaActive` makes a replica Active that was never complete.
 //! - That command advances the table's epoch, which fences the requests that the replica has forwarded.
 //!
 //! Tested below, and by `cluster_tests/regions/backfills.rs` of `meridian-node`.
 
-use crate::feature_level::Feature;
 use crate::global::{
     CommandResult, Done, GlobalState, GlobalTable, Refusal, RegionStatus, Replica,
 };
@@ -38,10 +37,6 @@ impl GlobalTable {
 }
 
 impl GlobalState {
-    pub fn supports_takeovers(&self) -> bool {
-        self.feature_level.allows(Feature::Takeovers)
-    }
-
     /// The regions whose replicas of a table are incomplete, if no complete one is left outside Lost regions.
     pub fn stranded_backfills<'t>(&self, table: &'t GlobalTable) -> Vec<&'t String> {
         let with_status = |status| {
@@ -58,7 +53,7 @@ impl GlobalState {
 
     pub(in crate::global) fn is_backfilling(&self, name: &str, region: &str) -> bool {
         let status = self.tables.get(name).and_then(|table| table.status_in(region));
-        self.supports_takeovers() && status == Some(ReplicaStatus::Creating)
+        self.rules().has_takeovers && status == Some(ReplicaStatus::Creating)
     }
 
     pub(in crate::global) fn activate_replica(
@@ -83,7 +78,7 @@ impl GlobalState {
                     .is_some_and(|(successor_region, _)| successor_region == region),
             }
         });
-        let is_temporary = self.supports_former_write_regions();
+        let is_temporary = self.rules().has_former_write_regions;
         let Some(table) = self.tables.get_mut(name).filter(|_| is_new) else { return Ok(done) };
         self.settings_copies.record_replacement(table.table, region);
         table.write_region.epoch = revision;
@@ -131,7 +126,7 @@ mod tests {
     use meridian_base::TableId;
 
     /// Table "t" is complete in "a", and is being backfilled in these regions.
-    fn backfilling(level: FeatureLevel, regions: &[&str]) -> Cluster {
+    fn backfilling(regions: &[&str]) -> Cluster {
         let mut cluster = Cluster::of(&["a", "b", "c"], 1);
         let name = "t".into();
         let table = TableId(1);
@@ -146,7 +141,7 @@ mod tests {
         for region in regions {
             cluster.done(add(region));
         }
-        cluster.finalize(level);
+        cluster.finalize(FeatureLevel::FLOOR);
         cluster
     }
 
@@ -175,7 +170,7 @@ mod tests {
     #[test]
     fn an_evacuation_has_not_frozen_a_table_whose_backfill_ended_later() {
         for is_draining in [false, true] {
-            let mut cluster = backfilling(FeatureLevel::LATEST, &["b"]);
+            let mut cluster = backfilling(&["b"]);
             let table = cluster.state.tables.get_mut("t").unwrap();
             table.write_region.region = is_draining.then(|| "a".into());
             // No evacuation has an operation record, so each counts as begun at revision 0.
@@ -194,17 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn activation_advances_the_epoch_only_from_level_4() {
-        for (level, advances) in [(FeatureLevel(3), false), (FeatureLevel(4), true)] {
-            let mut cluster = backfilling(level, &["b"]);
-            change(&mut cluster, activate("b"));
-            assert_eq!(cluster.state.tables()["t"].write_region.epoch > 0, advances);
-        }
-    }
-
-    #[test]
     fn the_last_partial_replica_is_kept_until_it_is_promoted() {
-        let mut cluster = backfilling(FeatureLevel::LATEST, &["b"]);
+        let mut cluster = backfilling(&["b"]);
         assert!(cluster.state.stranded_backfills(&cluster.state.tables()["t"]).is_empty());
         retire(&mut cluster, "a");
         assert_eq!(status(&cluster, "b"), Some(Creating));
@@ -220,7 +206,7 @@ mod tests {
     #[test]
     fn an_undone_removal_does_not_complete_a_replica() {
         for (was_complete, expected) in [(false, Creating), (true, Active)] {
-            let mut cluster = backfilling(FeatureLevel::LATEST, &["b", "c"]);
+            let mut cluster = backfilling(&["b", "c"]);
             if was_complete {
                 change(&mut cluster, activate("b"));
             }
@@ -238,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_partial_table_goes_with_its_last_region() {
-        let mut cluster = backfilling(FeatureLevel::LATEST, &["b"]);
+        let mut cluster = backfilling(&["b"]);
         retire(&mut cluster, "a");
         retire(&mut cluster, "b");
         assert!(cluster.state.tables().is_empty());

@@ -11,7 +11,6 @@
 //!
 //! Tested by `cluster_tests/regions/succession.rs` and `cluster_tests/delivery/swaps.rs` of `meridian-node`.
 
-use crate::feature_level::Feature;
 use crate::global::{CommandResult, Done, GlobalState, Refusal};
 use crate::region::{Predecessor, SYSTEM_BACKUP_KEPT_MS, TableRecord};
 use crate::stored;
@@ -107,9 +106,6 @@ impl GlobalState {
         &mut self,
         report: &DeliveryReport,
     ) -> CommandResult {
-        if !self.supports_succession() {
-            return Err(Refusal::NotFinalized);
-        }
         let region = self.region_numbered(report.region.number);
         let region = region
             .filter(|(name, it)| it.id == report.region && self.nodes_of(name).next().is_some());
@@ -140,9 +136,6 @@ impl GlobalState {
         &mut self,
         inheritance: &ProgressInheritance,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::SwapPredecessors) {
-            return Err(Refusal::NotFinalized);
-        }
         let ProgressInheritance { table, name, predecessor } = inheritance;
         let mut all = self.deliveries.remove(table).unwrap_or_default();
         let earlier = self.deliveries.get(&predecessor.table).into_iter().flatten();

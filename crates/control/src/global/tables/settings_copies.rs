@@ -16,7 +16,6 @@ mod tests;
 
 use crate::collections::shared::Shared;
 use crate::collections::shared_map::SharedMap;
-use crate::feature_level::Feature;
 use crate::global::operations::Kind;
 use crate::global::{CommandResult, Done, GlobalState, Refusal};
 use crate::region::{RegionState, SYSTEM_BACKUP_KEPT_MS, TableRecord};
@@ -56,7 +55,7 @@ struct SettingsCopy {
     /// When the replica's region reported it as removed, or when the offer was withdrawn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     removed_ms: Option<u64>,
-    /// Whether [`SettingsCommand::Offer`] stored it. Requires `Feature::Protection`.
+    /// Whether [`SettingsCommand::Offer`] stored it.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     is_offer: bool,
 }
@@ -85,7 +84,7 @@ pub enum SettingsCommand {
         name: String,
         home: String,
     },
-    /// Offers settings to the replica that the next command adds. Requires `Feature::Protection`.
+    /// Offers settings to the replica that the next command adds.
     Offer {
         #[serde(with = "stored::id")]
         table: TableId,
@@ -166,10 +165,6 @@ impl SettingsCopies {
 }
 
 impl GlobalState {
-    pub fn supports_succession(&self) -> bool {
-        self.feature_level.allows(Feature::Succession)
-    }
-
     /// The command that brings a region's copies closer to its state; `None` once they are current. `may_differ` lets the
     /// caller skip the tables that it has seen before.
     pub fn settings_to_copy(
@@ -221,9 +216,10 @@ impl GlobalState {
             changed.chain(removed).filter(is_later).take(TABLES_MAX).collect();
         let applied = state.applied().0;
         let is_complete = tables.len() < TABLES_MAX;
-        (self.supports_succession()
-            && !(tables.is_empty() && copies.complete_from.contains_key(region_name)))
-        .then_some(SettingsCommand::Copy { region, applied, tables, is_complete, at_ms })
+        if tables.is_empty() && copies.complete_from.contains_key(region_name) {
+            return None;
+        }
+        Some(SettingsCommand::Copy { region, applied, tables, is_complete, at_ms })
     }
 
     /// Whether a region's replica was offered settings, and is still being created.
@@ -301,7 +297,7 @@ impl GlobalState {
             }
         };
         let has_copied = copies.complete_from.get(region).is_some_and(|first| *first < incarnation);
-        (self.supports_succession() && had_table && !has_copied).then(|| {
+        (self.rules().has_succession && had_table && !has_copied).then(|| {
             // If another replica has a policy, this one probably had one too.
             let mut others = copies.tables.get(&table).into_iter().flat_map(BTreeMap::values);
             let policy =
@@ -313,7 +309,10 @@ impl GlobalState {
 
     /// Records the ids of the tables that the latest removal of a region names, if they provably existed before it.
     pub(in crate::global) fn record_lost_replicas(&mut self, region: &str) {
-        let removed = self.operation(region, Kind::Remove).filter(|_| self.supports_succession());
+        if !self.rules().has_succession {
+            return;
+        }
+        let removed = self.operation(region, Kind::Remove);
         let Some((removed, removal)) = removed.zip(self.last_removal(region)) else { return };
         let tables = removal.tables.iter().filter_map(|name| self.tables.get(name));
         let older = tables.filter(|table| {
@@ -344,10 +343,7 @@ impl GlobalState {
                 .get(name)
                 .map(|it| it.table)
                 .or(of_region.map(|(id, _)| *id).next_back());
-            let missing = match self.supports_succession() {
-                true => self.inherited_settings(name, id.unwrap_or_default(), region)?.missing,
-                false => [MissingSetting::Unknown].into(),
-            };
+            let missing = self.inherited_settings(name, id.unwrap_or_default(), region)?.missing;
             (!missing.is_empty()).then(|| (name, Vec::from_iter(missing)))
         };
         tables.iter().filter_map(missing).collect()
@@ -383,9 +379,6 @@ impl GlobalState {
         &mut self,
         command: &SettingsCommand,
     ) -> CommandResult {
-        if !self.supports_succession() {
-            return Err(Refusal::NotFinalized);
-        }
         match command {
             SettingsCommand::Copy { region, applied, tables, is_complete, at_ms } => {
                 let known = self.region_numbered(region.number).filter(|(_, it)| it.id == *region);
@@ -416,9 +409,6 @@ impl GlobalState {
                 }
             }
             SettingsCommand::Offer { table, region, settings } => {
-                if !self.feature_level.allows(Feature::Protection) {
-                    return Err(Refusal::NotFinalized);
-                }
                 self.store_offer(*table, region, settings);
             }
             SettingsCommand::Inherit { table, from, name, home } => {

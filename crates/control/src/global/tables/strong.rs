@@ -9,7 +9,6 @@
 //! Tested by `planner/strong_tests.rs`.
 
 use super::apply::shared_definition;
-use crate::feature_level::Feature;
 use crate::global::{CommandResult, Done, GlobalState, GlobalTable, Refusal, Replica};
 use crate::stored;
 use crate::strong::{
@@ -64,19 +63,6 @@ pub enum StrongChange {
     Left {
         region: String,
     },
-}
-
-impl StrongChange {
-    fn feature(&self) -> Feature {
-        match self {
-            StrongChange::Retry { .. }
-            | StrongChange::Cancel
-            | StrongChange::Resume { .. }
-            | StrongChange::RoundTrip { .. } => Feature::ConversionChanges,
-            StrongChange::Revert { .. } => Feature::OrdinaryStrongTables,
-            _ => Feature::StrongTables,
-        }
-    }
 }
 
 impl GlobalState {
@@ -186,9 +172,6 @@ impl GlobalState {
         since_ms: u64,
         change: &StrongChange,
     ) -> CommandResult {
-        if !self.feature_level().allows(change.feature()) {
-            return Err(Refusal::NotFinalized);
-        }
         let is_target = |table: &&GlobalTable| {
             table.table == id && table.strong.as_ref().is_some_and(|it| it.since_ms == since_ms)
         };
@@ -280,7 +263,7 @@ impl GlobalState {
             return Err(Refusal::Strong);
         }
         let is_plain = table.definition.ttl.is_none() && table.definition.local_indexes.is_empty();
-        if !is_plain && !self.feature_level().allows(Feature::OrdinaryStrongTables) {
+        if !is_plain && !self.rules().has_ordinary_strong_tables {
             return Err(Refusal::NotFinalized);
         }
         if self.strong_tables().count() >= STRONG_TABLES_MAX {

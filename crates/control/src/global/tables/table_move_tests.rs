@@ -6,13 +6,17 @@ use crate::global::tests::Cluster;
 use crate::global::{Command, Refusal, RegionStatus};
 use crate::region::tests::definition;
 use crate::table_settings::table_route::{ReadShare, RouteRefusal, WriteRegion};
-use crate::tests::check;
+use crate::tests::{check, level_of};
 use RegionStatus::{Draining, Evacuated, Lost, Recovering};
 use meridian_base::TableId;
 
 const EXECUTOR: Executor = Executor { node: 1, tag: 7 };
 
 fn cluster() -> Cluster {
+    cluster_at(FeatureLevel::FLOOR)
+}
+
+fn cluster_at(level: FeatureLevel) -> Cluster {
     let mut cluster = Cluster::of(&["a", "b", "c", "d"], 1);
     let name = || "t".to_owned();
     let table = TableId(1);
@@ -23,7 +27,7 @@ fn cluster() -> Cluster {
         cluster.done(Command::AddReplica { name: name(), region: region.into(), at_ms: 1 });
         cluster.done(Command::ReplicaActive { name: name(), region: region.into(), at_ms: 1 });
     }
-    cluster.finalize(FeatureLevel(3));
+    cluster.finalize(level);
     cluster
 }
 
@@ -48,6 +52,14 @@ fn complete(cluster: &Cluster) -> Command {
 fn moved_to(region: &str) -> Cluster {
     let mut cluster = cluster();
     cluster.done(begin(Some(region)));
+    cluster.done(complete(&cluster));
+    cluster
+}
+
+/// The cluster from which the sample states were derived, with the write region "b".
+fn sampled() -> Cluster {
+    let mut cluster = cluster_at(level_of(include_bytes!("../../../samples/route-state-3.bin")));
+    cluster.done(begin(Some("b")));
     cluster.done(complete(&cluster));
     cluster
 }
@@ -164,7 +176,6 @@ fn former(cluster: &Cluster) -> String {
 fn a_table_remembers_the_write_regions_that_it_lost_until_it_is_moved() {
     for (to, remaining) in [(Some("b"), ""), (Some("a"), "b"), (Some("c"), ""), (None, "")] {
         let mut cluster = moved_to("b");
-        cluster.finalize(FeatureLevel(5));
         cluster.moved("b", Lost).unwrap();
         cluster.moved("a", Lost).unwrap();
         assert_eq!(former(&cluster), "ba");
@@ -181,17 +192,9 @@ fn a_table_remembers_the_write_regions_that_it_lost_until_it_is_moved() {
 }
 
 #[test]
-fn no_write_region_is_remembered_below_level_5() {
-    let mut cluster = moved_to("b");
-    cluster.finalize(FeatureLevel(4));
-    cluster.moved("b", Lost).unwrap();
-    assert_eq!(former(&cluster), "");
-}
-
-#[test]
 fn former_write_regions_match_their_samples() {
-    let mut cluster = moved_to("b");
-    cluster.finalize(FeatureLevel(5));
+    let mut cluster = sampled();
+    cluster.finalize(FeatureLevel::FLOOR);
     let command = begin_work(TableMove { is_temporary: true, ..work(Some("c")) });
     cluster.done(command.clone());
     cluster.done(complete(&cluster));
@@ -217,7 +220,7 @@ fn a_read_share_ends_with_its_replica() {
 
 #[test]
 fn routes_match_their_samples() {
-    let mut cluster = moved_to("b");
+    let mut cluster = sampled();
     let commands = [share_reads(&cluster, "c", 25), begin(None), complete(&cluster)];
     check("route-commands-1", include_bytes!("../../../samples/route-commands-1.bin"), &commands);
     cluster.done(commands[0].clone());

@@ -10,7 +10,6 @@
 //!
 //! Tested by `table_move_tests.rs`.
 
-use crate::feature_level::Feature;
 use crate::global::failover::{self, RegionSummary};
 use crate::global::operations::{Executor, Kind, Outcome, TableMove, Work};
 use crate::global::{
@@ -50,10 +49,6 @@ impl GlobalState {
             table.write_region.is(region) && replica.status == ReplicaStatus::Active
         });
         tables.map(|(name, ..)| name.clone()).collect()
-    }
-
-    pub fn supports_former_write_regions(&self) -> bool {
-        self.feature_level.allows(Feature::FormerWriteRegions)
     }
 
     /// The tables that a failover or an evacuation has moved away from `region`, and that can return to it now.
@@ -109,9 +104,6 @@ impl GlobalState {
         region: &str,
         route: RetainedRoute,
     ) -> CommandResult {
-        if !self.feature_level.allows(Feature::RetainedRoutes) {
-            return Err(Refusal::NotFinalized);
-        }
         let revision = self.revision();
         let table = self.tables.get_mut(name).ok_or(Refusal::TableNotFound)?;
         // A concurrent request has created the record, with the same route.
@@ -170,7 +162,7 @@ impl GlobalState {
                 return Err(RouteRefusal::NotGlobal { table: name.clone() }.into());
             }
         }
-        let is_temporary = work.is_temporary && self.supports_former_write_regions();
+        let is_temporary = work.is_temporary && self.rules().has_former_write_regions;
         for name in &work.tables {
             if let Some(table) = self.tables.get_mut(name) {
                 table.set_write_region(work.to.clone(), is_temporary);
@@ -221,7 +213,7 @@ impl GlobalState {
             .iter()
             .any(|it| it.id == writer.epoch && it.is_running() && matches!(it.work, Work::Move(_)));
         if let Some(current) = table.write_region.region.as_deref() {
-            let awaits_promotion = self.supports_takeovers() && table.is_partial();
+            let awaits_promotion = self.rules().has_takeovers && table.is_partial();
             let next = failover::next_write_region(regions, current, has_replica, awaits_promotion);
             writer.region = next.map(str::to_owned);
         }
@@ -236,7 +228,7 @@ impl GlobalState {
         let mut reconciled = table.clone();
         if writer.region != table.write_region.region {
             reconciled
-                .set_write_region(writer.region.clone(), self.supports_former_write_regions());
+                .set_write_region(writer.region.clone(), self.rules().has_former_write_regions);
         }
         Some(GlobalTable { write_region: writer, read_share, ..reconciled })
     }

@@ -97,18 +97,17 @@ pub struct BackupRecord {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub copies: BTreeMap<String, VaultCopy>,
     /// By vault, the aborted copies whose objects are still to be deleted, each with the time after which none of its
-    /// uploads can arrive. Another copy to that vault waits for the deletion. Requires `Feature::Cancellation`.
+    /// uploads can arrive. Another copy to that vault waits for the deletion.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aborted_copies: BTreeMap<String, u64>,
-    /// If other regions write to the table, the time up to which the backup has their writes. Requires
-    /// `Feature::BackupCurrency`.
+    /// If other regions write to the table, the time up to which the backup has their writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
     /// The write region whose earlier writes have not arrived. The backup waits for them until `received_ms` is set, and
-    /// may lack them if this is still set then. Requires `Feature::Completeness`.
+    /// may lack them if this is still set then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited_region: Option<String>,
-    /// Set if the backup shares the objects of its table's archive. Requires `Feature::Manifests`.
+    /// Set if the backup shares the objects of its table's archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manifest: Option<ManifestRecord>,
 }
@@ -183,20 +182,19 @@ pub enum BackupCommand {
         /// See [`BackupRecord::received_ms`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         received_ms: Option<u64>,
-        /// The backup is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+        /// The backup is a manifest if the table has point-in-time recovery.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         may_share: bool,
         /// See [`BackupRecord::awaited_region`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         awaited_region: Option<String>,
     },
-    /// Ends the wait for a write region, whose writes have arrived up to `received_ms`. Requires `Feature::Completeness`.
+    /// Ends the wait for a write region, whose writes have arrived up to `received_ms`.
     Received {
         #[serde(with = "stored::id")]
         backup: BackupId,
         received_ms: u64,
     },
-    /// This and the next two commands require `Feature::Manifests`.
     Manifest {
         #[serde(with = "stored::id")]
         backup: BackupId,
@@ -232,7 +230,7 @@ pub enum BackupCommand {
         #[serde(with = "stored::id")]
         backup: BackupId,
     },
-    /// Begins to remove a user's backup that is in progress. Requires `Feature::Cancellation`.
+    /// Begins to remove a user's backup that is in progress.
     Abort {
         #[serde(with = "stored::id")]
         backup: BackupId,

@@ -105,8 +105,7 @@ pub struct BulkProgress {
     pub error_files: u64,
     pub condition_failure_files: u64,
     pub usage: BulkUsage,
-    /// In an operation that has stopped early, how many rows after the counted ones may have been written. Requires
-    /// `Feature::Cancellation`.
+    /// In an operation that has stopped early, how many rows after the counted ones may have been written.
     #[serde(default, skip_serializing_if = "stored::is_default")]
     pub uncounted_items_max: u64,
 }
@@ -148,7 +147,7 @@ pub enum BulkCommand {
     Cancel {
         id: JobId,
     },
-    /// As `Cancel`, but the operation ends with this failure. Requires `Feature::Cancellation`.
+    /// As `Cancel`, but the operation ends with this failure.
     Abort {
         id: JobId,
         failure: Failure,

@@ -128,7 +128,6 @@ pub enum ExportScope {
 pub enum ExportFormat {
     #[default]
     DynamoDbJson,
-    /// Requires `Feature::Ion`.
     Ion,
 }
 
@@ -155,7 +154,7 @@ pub struct ExportRequest {
     pub scope: ExportScope,
     #[serde(default, skip_serializing_if = "ExportFormat::is_default")]
     pub format: ExportFormat,
-    /// `FilterSpecification` in JSON. Requires `Feature::FilteredExports`.
+    /// `FilterSpecification` in JSON.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub filter: Option<String>,
 }
@@ -167,11 +166,10 @@ pub enum ExportOutcome {
         items: u64,
         /// `BilledSizeBytes`.
         billed_bytes: u64,
-        /// The last point in time that the export covers, ms since the Unix epoch; `None` if an older node ended it.
+        /// The last point in time that the export covers, ms since the Unix epoch; `None` if it was not recorded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         last_ms: Option<u64>,
-        /// Set if the export may lack the writes that other regions acknowledged after this time. Requires
-        /// `Feature::Completeness`.
+        /// Set if the export may lack the writes that other regions acknowledged after this time.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         complete_ms: Option<u64>,
     },
@@ -193,7 +191,7 @@ pub struct ExportRecord {
     pub files: ExportFiles,
 }
 
-/// What is needed to delete the files of an export if it is aborted. Requires `Feature::Cancellation`.
+/// What is needed to delete the files of an export if it is aborted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportFiles {
     /// The partitions after which an incremental export names its files, in a folder that it shares.
@@ -206,7 +204,6 @@ pub struct ExportFiles {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportFormat {
     DynamoDbJson,
-    /// Requires `Feature::Ion`.
     Ion,
     Csv {
         /// `Delimiter`.
@@ -272,7 +269,7 @@ pub struct ImportRecord {
     /// The end time, ms since the Unix epoch, and the failure, if any; `None` while the import is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<(u64, Option<Failure>)>,
-    /// The counts so far, until `counts` is known. This and the next field require `Feature::Cancellation`.
+    /// The counts so far, until `counts` is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ImportCounts>,
     /// The import ends with `failure` once its table is deleted.
@@ -296,8 +293,7 @@ pub enum ExportCommand {
         at_ms: u64,
         outcome: ExportOutcome,
     },
-    /// As `Begin`, but room for its filter is made without removing records. This and the following commands require
-    /// `Feature::Cancellation`.
+    /// As `Begin`, but room for its filter is made without removing records.
     Start {
         id: JobId,
         #[serde(with = "stored::id")]
@@ -349,7 +345,6 @@ pub enum ImportCommand {
         at_ms: u64,
         failure: Option<Failure>,
     },
-    /// This and the next command require `Feature::Cancellation`.
     Progress {
         id: JobId,
         counts: ImportCounts,

@@ -170,7 +170,7 @@ fn imports_that_were_filled_before_failures_were_kept_are_read() {
     let counts = ImportCounts { processed: 3, imported: 2, errors: 1, bytes: 9 };
     let expected = ImportCommand::Filled { id: id(5), counts, failure: None };
     assert_eq!(read, expected);
-    assert_eq!(serde_json::to_string(&expected).unwrap(), stored, "old nodes read it too");
+    assert_eq!(serde_json::to_string(&expected).unwrap(), stored);
 }
 
 #[test]

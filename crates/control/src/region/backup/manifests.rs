@@ -2,7 +2,6 @@
 //!
 //! Each partition reports the time of its last commit, and the latest of these is the backup's point in time. It then
 //! reports when its archive is verified up to that time. The leader of the region group finally stores the manifest.
-//! Everything here requires `Feature::Manifests`.
 //!
 //! # Invariants
 //!

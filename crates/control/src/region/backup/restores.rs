@@ -27,7 +27,7 @@ pub struct ArchiveOwner {
     pub cluster: String,
     /// The name of its region, and after a dot the incarnation of a rebuilt one.
     pub region: String,
-    /// Set if the source is a copy in this vault instead of the archive. Requires `Feature::BackupPlans`.
+    /// Set if the source is a copy in this vault instead of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vault: Option<String>,
 }
@@ -100,14 +100,13 @@ pub struct RestoreSource {
     /// The table is restored only to be verified.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_scratch: bool,
-    /// The number of the job that creates the table. Requires `Feature::Fencing`.
+    /// The number of the job that creates the table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<u64>,
-    /// The restore test that created the table, which is then hidden from clients. Requires `Feature::BackupPlans`.
+    /// The restore test that created the table, which is then hidden from clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test: Option<crate::region::ScheduledRun>,
-    /// Set if the source may lack the writes that other regions acknowledged after this time. Requires
-    /// `Feature::Completeness`.
+    /// Set if the source may lack the writes that other regions acknowledged after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub complete_ms: Option<u64>,
 }
@@ -149,13 +148,13 @@ pub struct DeferredSettings {
     /// The window of point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery_days: Option<u32>,
-    /// Whether the table's future replicas inherit the settings of the source's replicas. Requires `Feature::Succession`.
+    /// Whether the table's future replicas inherit the settings of the source's replicas.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub inherits_from_replicas: bool,
-    /// The source's Kinesis destination, if the table has the source's name. Requires `Feature::Succession`.
+    /// The source's Kinesis destination, if the table has the source's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kinesis: Option<(String, Option<crate::region::Precision>)>,
-    /// What the restore reports about settings that it changed or omitted. Requires `Feature::RestoreProvenance`.
+    /// What the restore reports about settings that it changed or omitted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -217,7 +216,7 @@ pub struct Restore {
     pub failed_voters: BTreeMap<PartitionId, BTreeSet<u64>>,
     /// When the last partition was filled, ms since the Unix epoch.
     pub done_ms: Option<u64>,
-    /// The replicas load their items before their groups start. Requires `Feature::BulkLoads`.
+    /// The replicas load their items before their groups start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_bulk: bool,
 }

@@ -147,7 +147,7 @@ impl RegionState {
         self.rewinds().filter(|record| record.ended_ms.is_none())
     }
 
-    /// In a cluster that was upgraded to `Feature::Rewind`, the time from which partitions record the writes that they miss.
+    /// The time from which partitions record the writes that they miss, unless they have always done so.
     pub fn missed_writes_since_ms(&self) -> Option<u64> {
         self.missed_writes_since_ms
     }

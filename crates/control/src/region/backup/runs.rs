@@ -43,8 +43,7 @@ pub struct TestResult {
     pub restore_ms: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// Whether the result enters the region's history, and a pass is remembered after the table is deleted. Requires
-    /// `Feature::BackupCurrency`.
+    /// Whether the result enters the region's history, and a pass is remembered after the table is deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub outlasts_table: bool,
 }
@@ -86,7 +85,7 @@ pub struct NewRun {
     /// See [`BackupRecord::received_ms`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub received_ms: Option<u64>,
-    /// The backup is a manifest if the table has point-in-time recovery. Requires `Feature::Manifests`.
+    /// The backup is a manifest if the table has point-in-time recovery.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_share: bool,
 }
@@ -114,20 +113,20 @@ pub enum RunCommand {
         vault: String,
         error: Option<String>,
     },
-    /// The vault lacks a copy that was complete. Requires `Feature::VaultRecovery`.
+    /// The vault lacks a copy that was complete.
     CopyLost {
         #[serde(with = "stored::id")]
         backup: BackupId,
         vault: String,
     },
-    /// Withdraws the request for an incomplete copy. Requires `Feature::Cancellation`.
+    /// Withdraws the request for an incomplete copy.
     AbortCopy {
         #[serde(with = "stored::id")]
         backup: BackupId,
         vault: String,
         at_ms: u64,
     },
-    /// The objects of an aborted copy are deleted. Requires `Feature::Cancellation`.
+    /// The objects of an aborted copy are deleted.
     CopyCleaned {
         #[serde(with = "stored::id")]
         backup: BackupId,

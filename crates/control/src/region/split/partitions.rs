@@ -125,11 +125,11 @@ pub enum SplitCommand {
         key: Vec<u8>,
         #[serde(with = "stored::id")]
         leader: NodeId,
-        /// In a table that is becoming strong: the children keep regional ids. Set only below `Feature::StrongSplits`.
+        /// In a table that is becoming strong: the children keep regional ids. Only old log entries set it.
         #[serde(default, skip_serializing_if = "stored::is_default")]
         is_intermediate: bool,
     },
-    /// [`SplitCommand::Begin`] for a parent that spans regions. Requires `Feature::StrongSplits`.
+    /// [`SplitCommand::Begin`] for a parent that spans regions.
     BeginStrong(StrongBegin),
     /// Deletes the pending children of a parent that can no longer be sealed for them.
     Abort {
@@ -144,7 +144,7 @@ pub enum SplitCommand {
         expected_epoch: u64,
         sealed: Sealed,
     },
-    /// Records that this region no longer needs a retired parent that spans regions. Requires `Feature::StrongSplits`.
+    /// Records that this region no longer needs a retired parent that spans regions.
     MarkDrained {
         #[serde(with = "stored::id")]
         parent: PartitionId,
@@ -155,7 +155,7 @@ pub enum SplitCommand {
         #[serde(with = "stored::id")]
         parent: PartitionId,
     },
-    /// [`SplitCommand::Remove`] that adds the parent's discards to those of its table. Requires `Feature::DiscardTotals`.
+    /// [`SplitCommand::Remove`] that adds the parent's discards to those of its table.
     RemoveWithDiscards {
         #[serde(with = "stored::id")]
         parent: PartitionId,

@@ -1,4 +1,4 @@
-//! Splits of strong partitions, which every catalog of the table records. Requires `Feature::StrongSplits`.
+//! Splits of strong partitions, which every catalog of the table records.
 //!
 //! # Invariants
 //!

@@ -17,7 +17,7 @@ fn id(counter: u64) -> PartitionId {
     PartitionId::cluster_wide(RegionId::new(1), counter)
 }
 
-/// The record of a table with the published partition 40, as release 0.5.0 stores it.
+/// The record of a table with the published partition 40, in an earlier stored form.
 fn snapshot(version: u64, third_status: &str) -> GlobalSnapshot {
     let partition = crate::strong::StrongPartition { id: id(40), range: KeyRange::full() };
     let strong = json!({

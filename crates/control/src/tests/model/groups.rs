@@ -109,7 +109,7 @@ pub(super) struct Groups {
 impl Groups {
     pub fn first_global(&mut self) -> usize {
         let mut cluster = Cluster::of(&REGIONS, 1);
-        cluster.finalize(FeatureLevel::LATEST);
+        cluster.finalize(FeatureLevel::FLOOR);
         let history = self.histories.intern(None);
         self.add_global(cluster.state, history, 0)
     }

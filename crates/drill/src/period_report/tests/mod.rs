@@ -1,4 +1,4 @@
-//! Judges and renders invented evidence, and reads the report files of several releases.
+//! Judges and renders invented evidence, and reads the report files of drills and monitors.
 
 mod outages;
 mod properties;
@@ -18,6 +18,7 @@ use super::evidence::Evidence;
 use super::summary::Verdict;
 use super::tables::TableVerdict;
 use super::*;
+use crate::legacy;
 use crate::report::{Report, history};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -344,8 +345,7 @@ fn report_files_of_any_release_count_once() {
     let drills = folder.path().join("drills");
     let monitor = folder.path().join("monitor");
     fs::create_dir(&drills).unwrap();
-    fs::write(drills.join(REPORT_FILE), include_str!("../../../samples/report-0.2.0.json"))
-        .unwrap();
+    fs::write(drills.join(REPORT_FILE), include_str!("../../../samples/report-1.json")).unwrap();
     let old = fs::File::options().write(true).open(drills.join(REPORT_FILE)).unwrap();
     old.set_modified(UNIX_EPOCH + Duration::from_millis(HOUR_MS)).unwrap();
     history::copy_to_history(&drills).unwrap();
@@ -394,7 +394,7 @@ fn a_report_with_a_byte_order_mark_counts_and_an_oversized_file_is_a_gap() {
         files::include(&[folder.path().to_owned()], Period::default(), &mut found).unwrap();
         found
     };
-    let report = include_str!("../../../samples/report-0.2.0.json").replace('\n', "\r\n");
+    let report = include_str!("../../../samples/report-1.json").replace('\n', "\r\n");
     fs::write(&file, format!("\u{feff}{report}")).unwrap();
     assert_eq!(include().gaps, [""; 0]);
     fs::File::create(&file).unwrap().set_len(200 << 20).unwrap();

@@ -196,14 +196,13 @@ fn the_limits_of_a_lesser_fault_leave_a_table_without_an_objective() {
 }
 
 #[test]
-fn an_rpo_of_zero_counts_only_from_this_release_and_for_a_table_with_another_copy() {
+fn an_rpo_of_zero_counts_only_from_a_known_release_and_for_a_table_with_another_copy() {
     use TableOutcome::{Recovered, Unavailable};
     let rpo_2s = TableObjective { rto_ms_max: None, rpo_ms_max: Some(2000) };
     for (version, copies, outcome, expected) in [
-        ("0.6.0", vec!["a", "b"], Recovered, TableVerdict::Met),
-        ("0.10.1", vec!["a", "b"], Recovered, TableVerdict::Met),
-        ("0.5.0, 0.6.0", vec!["a", "b"], Recovered, TableVerdict::NotMeasured),
-        ("0.5.0", vec!["a"], Unavailable, TableVerdict::Missed),
+        (Some("0.6.0"), vec!["a", "b"], Recovered, TableVerdict::Met),
+        (None, vec!["a", "b"], Recovered, TableVerdict::NotMeasured),
+        (None, vec!["a"], Unavailable, TableVerdict::Missed),
     ] {
         let result = TableResult {
             rpo_ms: Some(0),
@@ -212,10 +211,10 @@ fn an_rpo_of_zero_counts_only_from_this_release_and_for_a_table_with_another_cop
             is_met: Some(true),
             ..result("t", outcome, Some(900))
         };
-        let run = Run { version: Some(version.to_owned()), ..passed(1, vec![result]) };
+        let run = Run { version: version.map(str::to_owned), ..passed(1, vec![result]) };
         let mut evidence = evidence(&[("t", rpo_2s)], vec![run]);
         evidence.tables.insert("t".to_owned(), copies.into_iter().map(str::to_owned).collect());
-        assert_eq!(summary(evidence).tables[0].verdict, expected, "{version}");
+        assert_eq!(summary(evidence).tables[0].verdict, expected, "{version:?}");
     }
 }
 
@@ -232,7 +231,7 @@ fn a_period_is_incomplete_where_the_cluster_has_no_records() {
         (1, history(3, Some(3), None), None),
         (1, history(3, Some(5), None), Some("Outages before 1970-01-01 05:00:00")),
         (6, history(3, Some(5), None), None),
-        (6, history(3, None, None), Some("feature level 5")),
+        (6, history(3, None, None), Some("has not begun to record")),
         (6, history(3, Some(3), Some(7)), Some("dropped outages")),
         (8, history(3, Some(3), Some(7)), None),
     ] {

@@ -18,9 +18,9 @@ pub(super) async fn run(cluster: &Cluster, globals: &GlobalOptions) -> anyhow::R
     for (_, url) in cluster.named_nodes() {
         match cluster.client(&url, cluster.timeout()).send(&call).await {
             Ok(check) => checks.push(check),
-            Err(error) => problems.push(format!(
-                "{url} was not checked; it must be running, with release 0.6.0 or later: {error}"
-            )),
+            Err(error) => {
+                problems.push(format!("{url} was not checked; it must be running: {error}"))
+            }
         }
     }
     problems.extend(problems_of(&checks));

@@ -18,8 +18,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(cluster: &Cluster, number: u64, vault: &str) -> anyhow::Result<Value> {
     let request = CopyBackupRequest { backup: number, vault: vault.to_owned(), check_only: false };
-    // A node of an earlier release ignores `check_only` and requests the copy again. That is harmless, because its
-    // cluster cannot cancel a copy.
     let check = calls::copy_backup(&CopyBackupRequest { check_only: true, ..request.clone() });
     loop {
         // Only the response to this request proves completion, because the node then verifies the copy in the vault.
@@ -71,9 +69,9 @@ async fn may_repeat(
             "the copy of backup {number} was cancelled or given up; see `meridian admin operations`"
         );
     }
-    // A node of an earlier release does not name the failing vaults.
-    let is_failing = includes_vault(&backup.failing_vaults, vault) || backup.copying_to.len() == 1;
-    if let Some(error) = backup.copy_error.filter(|_| is_failing) {
+    if includes_vault(&backup.failing_vaults, vault)
+        && let Some(error) = backup.copy_error
+    {
         bail!(
             "backup {number} is not copied yet: {error}. The cluster keeps trying; see `meridian admin operations`"
         );

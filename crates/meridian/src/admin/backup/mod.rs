@@ -24,7 +24,6 @@ use meridian_admin::types::{
 use meridian_admin::{Body, calls};
 use meridian_client::operator_file::{self, PLAN_BYTES_MAX};
 use meridian_client::readable::excerpt;
-use meridian_control::feature_level::Feature;
 use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -115,10 +114,6 @@ async fn apply(
     is_dry_run: bool,
     globals: &GlobalOptions,
 ) -> anyhow::Result<Value> {
-    // A node of an earlier release would ignore the setting.
-    if !plan.adopt.is_empty() {
-        cluster.feature_level().await?.require(Feature::PlanAdoption)?;
-    }
     let mut previews: BTreeMap<String, PlanPreview> = BTreeMap::new();
     let mut failure = None;
     for (_, preview) in cluster.query_each_region(&calls::preview_backup_plan(&plan)).await {
@@ -131,8 +126,7 @@ async fn apply(
         return Err(error);
     }
     let regions = cluster.regions(&RegionsQuery::default()).await?.regions;
-    let has_nodes =
-        regions.iter().filter(|it| it.endpoints.as_ref().is_none_or(|nodes| !nodes.is_empty()));
+    let has_nodes = regions.iter().filter(|it| !it.endpoints.is_empty());
     let regions = Vec::from_iter(has_nodes.map(|it| it.name.as_str()));
     let unchecked =
         Vec::from_iter(regions.iter().copied().filter(|it| !previews.contains_key(*it)));

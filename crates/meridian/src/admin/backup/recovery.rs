@@ -7,10 +7,7 @@ use crate::admin::show;
 use crate::output;
 use async_trait::async_trait;
 use meridian_admin::calls::Call;
-use meridian_admin::types::{
-    Regions, RegionsQuery, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable,
-};
-use meridian_control::feature_level::FeatureLevel;
+use meridian_admin::types::{Regions, RegionsQuery, RestoreJob, RestorePurpose};
 use meridian_drill::GlobalOptions;
 use meridian_drill::errln;
 use meridian_migrate::recovery::{
@@ -79,20 +76,12 @@ impl Connection for CommandLine {
         self.0.regions(&RegionsQuery::default()).await
     }
 
-    async fn feature_level(&self) -> anyhow::Result<FeatureLevel> {
-        self.0.feature_level().await
-    }
-
     async fn await_job(&self, job: RestoreJob) -> anyhow::Result<RestoreJob> {
         restore_jobs::wait(&self.0, job, RestorePurpose::Rebuild).await
     }
 
     async fn await_table(&self, table: &str) -> anyhow::Result<()> {
         restore::wait(&self.0, table).await
-    }
-
-    async fn restore_without_job(&self, request: &RestoreJobRequest) -> Vec<RestoredTable> {
-        restore_jobs::restore_each(&self.0, request).await
     }
 
     fn show(&self, line: &str) {

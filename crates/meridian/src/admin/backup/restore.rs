@@ -1,6 +1,6 @@
 //! `admin restore` and `admin archive`: restores tables from an archive, and manages the archive.
 
-use super::args::{ArchiveCommand, RestoreArgs, SourceArgs};
+use super::args::{ArchiveCommand, RestoreArgs};
 use super::{check_keys, recovery, restore_jobs};
 use crate::admin::ask::{self, Cluster};
 use crate::output;
@@ -9,10 +9,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use meridian_admin::client::CallError;
 use meridian_admin::types::{
     ArchiveQuery, DeleteArchivedRequest, OperationState, RestoreCompleteness, RestorePurpose,
-    RestoreRequest, RestoreStarted, RewrapRequest, TableState,
+    RewrapRequest, TableState,
 };
 use meridian_admin::{Body, ErrorCode, calls};
-use meridian_control::feature_level::Feature;
 use meridian_control::time::iso_label;
 use meridian_drill::GlobalOptions;
 use meridian_drill::errln;
@@ -25,47 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// node that has just started may not know the table yet.
 const MISSING_POLLS_MAX: u32 = 6;
 
-pub(super) fn request(from: &SourceArgs, to: &str) -> RestoreRequest {
-    RestoreRequest {
-        source: from.source.clone(),
-        backup: from.backup,
-        cluster: from.from_cluster.clone(),
-        region: from.from_region.clone(),
-        vault: from.vault.clone(),
-        at_ms: from.at,
-        to: to.to_owned(),
-        ..RestoreRequest::default()
-    }
-}
-
-pub(super) async fn begin(
-    cluster: &Cluster,
-    request: &RestoreRequest,
-) -> anyhow::Result<RestoreStarted> {
-    if request.vault.is_some() {
-        require_vaults(cluster).await?;
-    }
-    let started = cluster.send_change(&calls::restore(request), None).await.map_err(with_hint)?;
-    for note in &started.notes {
-        errln!("note: table {}: {note}", started.table);
-    }
-    Ok(started)
-}
-
-/// A node of an earlier release would ignore the vault in a request, and read the archive instead.
-async fn require_vaults(cluster: &Cluster) -> anyhow::Result<()> {
-    Ok(cluster.feature_level().await?.require(Feature::BackupPlans)?)
-}
-
-/// Whether a restore with all settings leaves time to live disabled.
-async fn omits_ttl(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<bool> {
-    Ok(vault.is_some() && cluster.feature_level().await?.allows(Feature::VaultRecovery))
-}
-
 async fn list(cluster: &Cluster, vault: Option<&String>) -> anyhow::Result<Value> {
-    if vault.is_some() {
-        require_vaults(cluster).await?;
-    }
     let query = ArchiveQuery { vault: vault.cloned(), at_ms: None };
     cluster.read_slow(&calls::archive(&query).verbatim()).await
 }
@@ -139,7 +98,7 @@ pub(in crate::admin) async fn restore(
     args: &RestoreArgs,
 ) -> anyhow::Result<Value> {
     let cluster = cluster.single_region()?;
-    if args.all_settings && omits_ttl(cluster, args.from.vault.as_ref()).await? {
+    if args.all_settings && args.from.vault.is_some() {
         errln!(
             "note: a table from a vault is restored with time to live disabled; `admin archive list --vault` \
              shows its attribute, and UpdateTimeToLive enables it"
@@ -150,19 +109,12 @@ pub(in crate::admin) async fn restore(
              restore without --all-settings to keep them"
         );
     }
-    if restore_jobs::are_supported(cluster).await? {
-        let mut request = restore_jobs::request(RestorePurpose::Restore, &args.from, &args.to);
-        request.all_settings = args.all_settings;
-        let job = restore_jobs::run(cluster, &request).await?;
-        ensure!(job.state == OperationState::Completed, job.progress);
-        let at = restore_jobs::restored_time(&job);
-        return Ok(restored(&args.to, &at, job.completeness.get(&args.to)));
-    }
-    let request =
-        RestoreRequest { all_settings: args.all_settings, ..request(&args.from, &args.to) };
-    let started = begin(cluster, &request).await?;
-    wait(cluster, &started.table).await?;
-    Ok(restored(&started.table, &started.at, started.completeness.as_ref()))
+    let mut request = restore_jobs::request(RestorePurpose::Restore, &args.from, &args.to);
+    request.all_settings = args.all_settings;
+    let job = restore_jobs::run(cluster, &request).await?;
+    ensure!(job.state == OperationState::Completed, job.progress);
+    let at = restore_jobs::restored_time(&job);
+    Ok(restored(&args.to, &at, job.completeness.get(&args.to)))
 }
 
 /// Returns the result of `admin restore`, and prints where the items came from and what they may lack.
@@ -206,9 +158,6 @@ pub(in crate::admin) async fn archive(
         }
         ArchiveCommand::Rewrap { from_cluster, from_region, vault } => {
             let cluster = cluster.single_region()?;
-            if vault.is_some() {
-                cluster.feature_level().await?.require(Feature::VaultRewrap)?;
-            }
             let body = RewrapRequest {
                 cluster: from_cluster.clone(),
                 region: from_region.clone(),
@@ -226,7 +175,6 @@ pub(in crate::admin) async fn archive(
         ArchiveCommand::CheckKeys => check_keys::run(cluster, globals).await,
         ArchiveCommand::Delete { number, backup, from_cluster, from_region, vault, yes } => {
             let cluster = cluster.single_region()?;
-            cluster.feature_level().await?.require(Feature::Manifests)?;
             let kind = if *backup || vault.is_some() { "backup" } else { "table" };
             let subject =
                 format!("{kind} {number} of region {from_region} of cluster {from_cluster}");

@@ -1,25 +1,18 @@
 //! Starts a restore job in a region, and waits for its outcome.
 
 use super::args::SourceArgs;
-use super::restore::{self, progress_bar, with_hint};
+use super::restore::{progress_bar, with_hint};
 use crate::admin::ask::{self, Cluster};
 use crate::admin::receipts::Receipt;
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{
-    OperationState, RestoreJob, RestoreJobRequest, RestorePurpose, RestoreRequest, RestoredTable,
-    TableState,
+    OperationState, RestoreJob, RestoreJobRequest, RestorePurpose, RestoredTable, TableState,
 };
-use meridian_control::feature_level::Feature;
 use meridian_drill::errln;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Whether the cluster can run restore jobs. If it cannot, the command executes each step itself.
-pub(super) async fn are_supported(cluster: &Cluster) -> anyhow::Result<bool> {
-    Ok(cluster.feature_level().await?.allows(Feature::Fencing))
-}
 
 pub(super) fn request(purpose: RestorePurpose, from: &SourceArgs, to: &str) -> RestoreJobRequest {
     RestoreJobRequest {
@@ -79,34 +72,6 @@ pub(super) async fn wait(
         bail!("the operation was cancelled: {}", job.progress);
     }
     Ok(job)
-}
-
-/// Executes the request in a cluster without restore jobs.
-pub(super) async fn restore_each(cluster: &Cluster, job: &RestoreJobRequest) -> Vec<RestoredTable> {
-    let mut tables = Vec::new();
-    for (name, source) in &job.sources {
-        let request = RestoreRequest {
-            source: source.clone(),
-            cluster: job.cluster.clone(),
-            region: job.region.clone(),
-            backup: job.backup,
-            vault: job.vault.clone(),
-            at_ms: job.at_ms.or(job.default_at_ms).filter(|_| !job.backup),
-            to: name.clone(),
-            all_settings: job.all_settings,
-            scratch: false,
-        };
-        let (at, failure) = match restore::begin(cluster, &request).await {
-            Ok(started) => (Some(started.at), None),
-            Err(error) => (None, Some(format!("{error:#}"))),
-        };
-        tables.push(RestoredTable { table: name.clone(), at, status: None, failure });
-    }
-    for table in tables.iter_mut().filter(|it| it.failure.is_none()) {
-        table.failure =
-            restore::wait(cluster, &table.table).await.err().map(|error| format!("{error:#}"));
-    }
-    tables
 }
 
 /// The point in time to which a job restores its only table.

@@ -13,7 +13,7 @@ use meridian_admin::types::{
     Comparisons, ComparisonsQuery, ReplaceReplicaRequest, StartComparisonsRequest,
 };
 use meridian_admin::{Body, calls};
-use meridian_drill::{GlobalOptions, errln};
+use meridian_drill::GlobalOptions;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,7 +53,7 @@ async fn fetch_results(cluster: &Cluster, keys: bool) -> anyhow::Result<Comparis
     Ok(all)
 }
 
-/// Starts the comparisons that a run still lacks, and returns their number in each region that can tell it.
+/// Starts the comparisons that a run still lacks, and returns their number in each region.
 async fn start(
     cluster: &Cluster,
     request: &StartComparisonsRequest,
@@ -90,15 +90,9 @@ async fn compare_now(
 ) -> anyhow::Result<()> {
     let run = Some(meridian_runtime::random());
     let request = StartComparisonsRequest { table: table.map(str::to_owned), run };
-    let can_confirm = start(cluster, &request).await?.iter().all(Option::is_some);
-    if !can_confirm {
-        errln!(
-            "warning: below feature level 5, partitions that split or move during this command are not compared; \
-             repeat it if any did"
-        );
-    }
+    start(cluster, &request).await?;
     let began = Instant::now();
-    let mut is_confirmed = !can_confirm;
+    let mut is_confirmed = false;
     let (all, is_complete) = loop {
         // The results are read after the confirmation, so that they include every confirmed comparison.
         let all = fetch_results(cluster, false).await?;

@@ -187,10 +187,7 @@ async fn metrics(client: &AdminClient) -> Result<Value, String> {
 }
 
 fn reason(error: CallError) -> String {
-    match error {
-        CallError::Refused { status: 404, .. } => "its version does not have this route".to_owned(),
-        error => format!("{:#}", anyhow::Error::new(error)),
-    }
+    format!("{:#}", anyhow::Error::new(error))
 }
 
 pub(super) fn without_error_texts(status: ClusterStatus) -> anyhow::Result<ClusterStatus> {

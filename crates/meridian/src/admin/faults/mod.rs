@@ -17,11 +17,9 @@ use super::show;
 use crate::output;
 use anyhow::{bail, ensure};
 use args::StartArgs;
-use meridian_admin::calls;
 use meridian_admin::client::{FaultClient, Responses};
 use meridian_admin::fault::{ActiveFault, Fault, FaultKind, Location, StartFault, StopFault};
 use meridian_admin::health::problems::format_remaining_time;
-use meridian_admin::types::BlackholeRequest;
 use meridian_drill::GlobalOptions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,8 +157,6 @@ fn involved_nodes(survey: &Survey, fault: &Fault) -> anyhow::Result<Vec<u64>> {
 async fn stop(cluster: &Cluster, id: Option<&str>, globals: &GlobalOptions) -> anyhow::Result<()> {
     let mut survey = Survey::take(cluster).await;
     survey.retry_closed(cluster).await;
-    let old_errors =
-        if id.is_none() { end_old_black_holes(cluster, &survey).await } else { Vec::new() };
     let survey = require_reached_node(survey)?;
     let nodes: Vec<u64> = survey.reached.keys().copied().collect();
     let responses = send_stop(&survey.client(), &nodes, id).await;
@@ -170,11 +166,10 @@ async fn stop(cluster: &Cluster, id: Option<&str>, globals: &GlobalOptions) -> a
         !nodes.is_empty() && id.is_none_or(|id| id == active.fault.id)
     });
     print(globals, "stopped", &stopped, survey.unreached_json());
-    let unreached = survey.unreached.iter().filter(|unreached_node| !unreached_node.is_too_old);
+    let unreached = survey.unreached.iter();
     let failed: Vec<String> = unreached
         .map(|unreached_node| unreached_node.describe())
         .chain(describe_errors(&responses))
-        .chain(old_errors)
         .collect();
     ensure!(
         failed.is_empty(),
@@ -182,20 +177,6 @@ async fn stop(cluster: &Cluster, id: Option<&str>, globals: &GlobalOptions) -> a
         failed.join("; ")
     );
     Ok(())
-}
-
-/// Turns off the black hole on the nodes whose release predates the fault API. Returns the errors.
-async fn end_old_black_holes(cluster: &Cluster, survey: &Survey) -> Vec<String> {
-    let mut errors = Vec::new();
-    for old in survey.unreached.iter().filter(|unreached_node| unreached_node.is_too_old) {
-        let client = cluster.client(&old.admin, survey::TIMEOUT);
-        if let Err(error) =
-            client.send(&calls::set_blackhole(&BlackholeRequest { on: false })).await
-        {
-            errors.push(format!("{}: {error}", old.admin));
-        }
-    }
-    errors
 }
 
 async fn send_stop(client: &FaultClient, nodes: &[u64], id: Option<&str>) -> Responses {

@@ -39,8 +39,6 @@ pub struct Unreached {
     pub node: Option<u64>,
     pub admin: String,
     pub reason: String,
-    /// Whether the node's version lacks the fault routes.
-    pub is_too_old: bool,
     /// Whether the node refused or dropped the connection.
     is_closed: bool,
 }
@@ -86,13 +84,7 @@ impl Survey {
         for (node, admin) in exposed {
             let reason =
                 "not queried without TLS or an access key; name it with --endpoint".to_owned();
-            survey.unreached.push(Unreached {
-                node,
-                admin,
-                reason,
-                is_too_old: false,
-                is_closed: false,
-            });
+            survey.unreached.push(Unreached { node, admin, reason, is_closed: false });
         }
         survey
     }
@@ -177,7 +169,6 @@ impl Survey {
         for (((node, _), (_, client)), (_, response)) in
             nodes.into_iter().zip(clients).zip(responses)
         {
-            let is_too_old = matches!(response, Err(CallError::Refused { status: 404, .. }));
             let is_closed = is_closed(&response);
             let reason = match response {
                 Ok(listed) if node.is_none_or(|node| node == listed.location.node) => {
@@ -186,16 +177,9 @@ impl Survey {
                     continue;
                 }
                 Ok(listed) => format!("node {} responds at its address", listed.location.node),
-                Err(_) if is_too_old => "its version does not support `admin fault`".to_owned(),
                 Err(error) => error.to_string(),
             };
-            self.unreached.push(Unreached {
-                node,
-                admin: client.url(),
-                reason,
-                is_too_old,
-                is_closed,
-            });
+            self.unreached.push(Unreached { node, admin: client.url(), reason, is_closed });
         }
     }
 

@@ -12,7 +12,6 @@ use meridian_admin::types::{
     RegionRemoved, RegionsQuery, RemoveRegionRequest, RoleRequest, RoleSet,
 };
 use meridian_admin::{Body, calls};
-use meridian_control::feature_level::Feature;
 use meridian_drill::errln;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -84,7 +83,6 @@ pub enum RegionCommand {
         force: bool,
     },
     /// Bring a region back into service: it catches up, sends what only it holds, and takes traffic again.
-    #[command(alias = "restore")]
     Failback {
         /// Name of the region.
         region: String,
@@ -170,7 +168,6 @@ pub(in crate::admin) async fn run(
             Ok(set_role(cluster, region, *role).await?.to_json())
         }
         RegionCommand::Add { region, witness: true, .. } => {
-            cluster.feature_level().await?.require(Feature::WitnessRole)?;
             let response = add(cluster, region, false, None).await?;
             set_role(cluster, region, Role::Witness).await.with_context(|| {
                 format!("{region} was added, but is not a witness yet: run `region set-role {region} witness`")
@@ -327,8 +324,7 @@ async fn await_voter_redistribution(cluster: &Cluster) -> anyhow::Result<()> {
     let mut last_printed = String::new();
     loop {
         let response = cluster.regions(&RegionsQuery::default()).await?;
-        // Nodes of earlier releases omit this field.
-        if response.votes_settled != Some(false) {
+        if response.votes_settled {
             return Ok(());
         }
         let votes =

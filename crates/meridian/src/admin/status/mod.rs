@@ -307,7 +307,7 @@ impl Summary {
 
 /// Adds the column `condition` to the regions and `verdict` to the nodes.
 fn add_health(output: &mut Value, status: &ClusterStatus) {
-    let Some(health) = &status.health else { return };
+    let health = &status.health;
     for (row, region) in show::rows(output, "regions").zip(&status.regions) {
         let found = health.iter().find(|it| it.region == region.name);
         row["condition"] = found.map(|it| it.condition.as_str()).into();
@@ -365,6 +365,7 @@ mod tests {
                 partitions: vec![PartitionStatus {
                     info,
                     table: Some("t".into()),
+                    has_majority: true,
                     ..Default::default()
                 }],
                 identities: vec![IdentitiesStatus {

@@ -54,8 +54,7 @@ pub(super) async fn complete(
     tokio::join!(join_all(retries), survey.retry(cluster, &expected));
     for check in checks.iter_mut().filter(|check| check.outcome == NodeOutcome::Ready) {
         let admin = url(check);
-        if let Some(missed) = survey.unreached.iter().find(|it| it.admin == admin && !it.is_too_old)
-        {
+        if let Some(missed) = survey.unreached.iter().find(|it| it.admin == admin) {
             check.outcome =
                 NodeOutcome::Unchecked(format!("its faults are unknown: {}", missed.reason));
         }

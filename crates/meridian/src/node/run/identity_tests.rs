@@ -24,7 +24,7 @@ async fn start(id: u64, region: &str, seeds: Vec<meridian_config::Address>) -> R
         cluster_secret: Some(Secret::new(SECRET)),
         require_access_keys: true,
         require_s3_permissions: true,
-        require_admin_nonces: (id == 1).then_some(false),
+        require_admin_nonces: id != 1,
         ..config("dev --listen 127.0.0.1:0 --in-memory --partitions 1")
     };
     RunningNode::start(config, Kind::Cluster).await.unwrap()

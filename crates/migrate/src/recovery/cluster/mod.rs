@@ -214,7 +214,7 @@ fn report_uncertainties(selection: &Selection, lost: &LostCluster, report: &mut 
     let Some(cluster) = lost.cluster else {
         return report.warn(
             "the cluster",
-            "the vault has no description of it, which a cluster writes from feature level 4 on; replicas, write \
+            "the vault has no description of it; replicas, write \
              regions, RPO limits, triggers, Kinesis destinations and plans are unknown, and deleted tables return",
         );
     };

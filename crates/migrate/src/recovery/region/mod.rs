@@ -13,7 +13,7 @@ mod replicas;
 mod tests;
 
 use crate::recovery::connection::Nodes;
-use crate::recovery::jobs::{Job, job_request, record, remedy, run_jobs};
+use crate::recovery::jobs::{Job, job_request, remedy, run_jobs};
 use crate::recovery::report::{Outcome, restore_command, time};
 use crate::recovery::request::Request;
 use crate::recovery::selection::{CLEARLY_LATER_MS, LostCluster, SAME_COMPLETENESS_MS};
@@ -21,14 +21,12 @@ use crate::recovery::source::{Source, includes_time};
 use crate::recovery::target::{Catalog, Target};
 use anyhow::anyhow;
 use meridian_admin::types::{Archived, RestoreCompleteness, RestoreJobRequest, RestoredTable};
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use plan::{Plan, Planned};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 pub(crate) async fn recover(
     nodes: &Nodes,
-    level: FeatureLevel,
     request: &Request,
     source: &Source,
     mut plan: Plan<'_>,
@@ -48,8 +46,8 @@ pub(crate) async fn recover(
             preview_error(&plan).or_else(|| lacking_writes_error(request, &source.entries, &plan));
         return Ok(Outcome { document, error });
     }
-    warn(nodes, level, request, &plan.tables);
-    let mut outcomes = restore(nodes, level, source, job_requests(request, &plan.tables)).await;
+    warn(nodes, request, &plan.tables);
+    let mut outcomes = restore(nodes, source, job_requests(request, &plan.tables)).await;
     // A concurrent command for another region has passed the same check.
     if let Ok(catalog) = catalog_for(nodes, &plan.tables).await {
         for table in plan.tables.iter().filter(|it| it.is_global) {
@@ -97,25 +95,16 @@ fn job_requests(request: &Request, tables: &[Planned<'_>]) -> Vec<RestoreJobRequ
 
 async fn restore(
     nodes: &Nodes,
-    level: FeatureLevel,
     source: &Source,
     requests: Vec<RestoreJobRequest>,
 ) -> BTreeMap<String, RestoredTable> {
-    if level.allows(Feature::Fencing) {
-        let job = |request| Job { nodes, request, entries: &source.entries };
-        let jobs = Vec::from_iter(requests.into_iter().map(job));
-        return run_jobs(&jobs).await;
-    }
-    let mut outcomes = BTreeMap::new();
-    for request in &requests {
-        let restored = nodes.restore_without_job(request).await;
-        record(&mut outcomes, request, Ok(restored));
-    }
-    outcomes
+    let job = |request| Job { nodes, request, entries: &source.entries };
+    let jobs = Vec::from_iter(requests.into_iter().map(job));
+    run_jobs(&jobs).await
 }
 
-fn warn(nodes: &Nodes, level: FeatureLevel, request: &Request, tables: &[Planned<'_>]) {
-    let omits_ttl = request.vault.is_some() && level.allows(Feature::VaultRecovery);
+fn warn(nodes: &Nodes, request: &Request, tables: &[Planned<'_>]) {
+    let omits_ttl = request.vault.is_some();
     for Planned { name, entry, .. } in tables {
         if !request.includes_region(&entry.region) {
             nodes.show(&format!(

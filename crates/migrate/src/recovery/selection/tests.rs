@@ -16,7 +16,7 @@ pub(crate) fn copy(region: &str, number: u64, id: u64, name: &str, at_ms: u64) -
     }
 }
 
-/// As release 0.4.0 made it.
+/// A copy that records neither its table's id nor how complete it is.
 fn old_copy(region: &str, number: u64, name: &str, at_ms: u64) -> Archived {
     Archived { table_id: None, complete_ms: None, ..copy(region, number, 0, name, at_ms) }
 }

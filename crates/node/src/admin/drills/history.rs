@@ -10,7 +10,6 @@ use meridian_admin::types::{
     TableResult,
 };
 use meridian_control::drills::history::{self as stored, Row};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{DrillCommand, GlobalState};
 use meridian_replica::context::NodeContext;
 use meridian_runtime as rt;
@@ -30,8 +29,8 @@ pub(super) fn truncate_text(text: String, characters_max: usize) -> String {
     text.chars().take(characters_max - 1).chain(['…']).collect()
 }
 
-pub(super) async fn record(node: &Node, mut run: Run) -> Result<(), AdminError> {
-    let global = node.replication.confirmed_state_with(Feature::Drills).await?;
+pub(super) async fn record(node: &Node, run: Run) -> Result<(), AdminError> {
+    let global = node.replication.confirmed_state().await?;
     let is_unknown = |region: &String| !global.regions().contains_key(region);
     let checks = [
         (!(1..=NAME_CHARACTERS_MAX).contains(&run.id.len()), "`id` must have 1 to 255 bytes"),
@@ -42,11 +41,6 @@ pub(super) async fn record(node: &Node, mut run: Run) -> Result<(), AdminError> 
     ];
     if let Some((_, text)) = checks.into_iter().find(|(applies, _)| *applies) {
         return Err(AdminError::Invalid(text.to_owned()));
-    }
-    if !global.feature_level().allows(Feature::DrillEvidence) {
-        for result in &mut run.tables {
-            result.rto_ms_min = None;
-        }
     }
     propose(&node.context, vec![DrillCommand::Record(to_stored(run))]).await.map(drop)
 }

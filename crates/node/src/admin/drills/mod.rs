@@ -15,7 +15,6 @@ use meridian_admin::backend::{AdminBackend, AdminError, DrillCall};
 use meridian_admin::types::{AcquireLeaseRequest, DrillLease, LeaseHolder, ReleaseLeaseRequest};
 use meridian_admin::{Body, Empty};
 use meridian_control::drills::lease::{Terms, is_drill_id};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, DrillCommand, Refusal};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::admin_result;
@@ -25,7 +24,7 @@ use std::ops::RangeInclusive;
 const DURATION_MS: RangeInclusive<u64> = 1_000..=3_600_000;
 
 pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminError> {
-    // Without this check, a drill would mistake this node's feature level for the cluster's, and run without a lease.
+    // An empty state would show no lease and no runs.
     if node.context.control.global_state().cluster().is_none() {
         return Err(AdminError::Unavailable("this node has not joined a cluster yet".to_owned()));
     }
@@ -47,12 +46,8 @@ pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminErr
             }
             return AdminBackend::call(node, *call).await;
         }
-        DrillCall::Lease if node.context.feature_level().allows(Feature::Drills) => {
-            node.replication.confirmed_state_with(Feature::Drills).await?;
-            false
-        }
         DrillCall::Lease => {
-            node.replication.confirm_global().await;
+            node.replication.confirmed_state().await?;
             false
         }
         DrillCall::Acquire(request) => acquire(&node.context, request).await?,
@@ -79,14 +74,11 @@ pub(super) async fn call(node: &Node, call: DrillCall) -> Result<Value, AdminErr
         is_undoing: lease.undo.is_some(),
         disrupted_regions: lease.claims.disrupted_regions(),
     });
-    let is_supported = global.feature_level().allows(Feature::Drills);
-    Ok(DrillLease { is_supported, is_granted, holder }.to_json())
+    Ok(DrillLease { is_supported: true, is_granted, holder }.to_json())
 }
 
 /// Applies all commands or none. Returns false if the lease is not in the phase that they expect.
 async fn propose(node: &NodeContext, commands: Vec<DrillCommand>) -> Result<bool, AdminError> {
-    let allowed = node.feature_level().require(Feature::Drills);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
     let commands = Vec::from_iter(commands.into_iter().map(Box::new).map(Command::Drill));
     match node.control.global(&Command::If { expected: Vec::new(), commands }).await {
         Ok(Err(Refusal::StaleOperation)) => Ok(false),

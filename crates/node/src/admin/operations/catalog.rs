@@ -8,12 +8,9 @@ use crate::node::Node;
 pub(super) fn entries(node: &Node) -> Vec<Entry> {
     let global = node.context.control.global_state();
     let state = node.context.control.region_state();
-    let level = node.context.feature_level();
     let mut entries = members::node_entries(node, &state);
     entries.extend(members::replica_entries(node, &global));
-    entries.extend(
-        state.tables().values().flat_map(|table| tables::table_entries(&state, level, table)),
-    );
-    entries.extend(jobs::job_entries(&state, level));
+    entries.extend(state.tables().values().flat_map(|table| tables::table_entries(&state, table)));
+    entries.extend(jobs::job_entries(&state));
     entries
 }

@@ -21,7 +21,6 @@ use meridian_backup::archive::backup_subject;
 use meridian_backup::jobs::JobSteps;
 use meridian_base::{BackupId, TableId};
 use meridian_client::readable;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{Command, OperationNote, ProgressMark, Stall};
 use meridian_replica::currency::Pause;
@@ -236,7 +235,8 @@ impl Deadlines {
 impl RegionTask for Deadlines {
     async fn tick(&mut self, term: u64) -> Result<NextTick, String> {
         let node = Arc::clone(&self.node);
-        if !node.context.feature_level().allows(Feature::Cancellation) {
+        // A global state that is still being replayed lacks the records of running operations.
+        if !node.context.control.global_state().is_supported() {
             return Ok(Some(interval(&node)));
         }
         let all = entries(&node);

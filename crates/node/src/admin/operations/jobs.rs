@@ -5,14 +5,13 @@
 
 use super::entry::{Cancellation, Entry, Kind, Measure, StallWatch, past_point_of_no_return};
 use meridian_backup::restore::jobs as restore_jobs;
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{
     BackupKind, BackupRecord, BulkRecord, ExportOutcome, ExportRecord, Failure, ImportRecord,
     RegionState, RestoreJob, RestorePurpose, RestoreStep, RewindRecord,
 };
 
-pub(super) fn job_entries(state: &RegionState, level: FeatureLevel) -> Vec<Entry> {
+pub(super) fn job_entries(state: &RegionState) -> Vec<Entry> {
     let region = state.name();
     let jobs = state.jobs();
     let backups = state.backups().filter(|backup| !backup.is_available());
@@ -23,9 +22,6 @@ pub(super) fn job_entries(state: &RegionState, level: FeatureLevel) -> Vec<Entry
     }
     entries.extend(jobs.exports.values().map(|it| export_entry(region, it)));
     entries.extend(jobs.imports.values().map(|it| import_entry(region, it)));
-    if let Err(error) = level.require(Feature::Cancellation) {
-        entries.iter_mut().for_each(|entry| entry.cancellation = Err(error.to_string()));
-    }
     entries.extend(state.bulk_puts().values().map(|it| bulk_put_entry(region, it)));
     entries.extend(state.rewinds().map(|it| rewind_entry(region, it)));
     entries.extend(state.restore_jobs().filter_map(|job| restore_job_entry(state, job)));

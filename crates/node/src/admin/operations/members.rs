@@ -62,14 +62,7 @@ pub(super) fn node_entries(node: &Node, state: &RegionState) -> Vec<Entry> {
             Intent::Active => return None,
             Intent::Joining => {
                 let progress = Some("waiting for the node to join".to_owned());
-                let unfenced = || {
-                    format!("the upgrade is not finalized; run `meridian admin node remove {id}`")
-                };
-                let remove = node
-                    .context
-                    .has_conditional_commands()
-                    .then_some(Cancellation::RemoveJoining(*id, lifecycle));
-                (Kind::AddNode, progress, remove.ok_or_else(unfenced))
+                (Kind::AddNode, progress, Ok(Cancellation::RemoveJoining(*id, lifecycle)))
             }
             Intent::Draining => {
                 let progress =

@@ -5,7 +5,6 @@ use crate::node::Node;
 use meridian_admin::backend::AdminError;
 use meridian_admin::types::Operation;
 use meridian_api::backend::{Backend, ChangeError};
-use meridian_control::feature_level::Feature;
 use meridian_control::global::operations::Outcome;
 use meridian_control::global::{self, Refusal};
 use meridian_control::node::Intent;
@@ -33,15 +32,13 @@ pub(super) async fn stop(
         _ => false,
     };
     let warnings = execute(node, operation, method, outcome.clone(), at_ms).await?;
-    if node.feature_level().allows(Feature::Cancellation) {
-        let Operation { id, region, started_ms, .. } = operation.clone();
-        let note = OperationNote::Ended {
-            id,
-            end: EarlyEnd { region, started_ms, at_ms, outcome, is_reversal },
-        };
-        // If the note cannot be stored, the only effect is that the operation disappears from the list earlier.
-        let _ = node.context.control.region(&Command::Note(note)).await;
-    }
+    let Operation { id, region, started_ms, .. } = operation.clone();
+    let note = OperationNote::Ended {
+        id,
+        end: EarlyEnd { region, started_ms, at_ms, outcome, is_reversal },
+    };
+    // If the note cannot be stored, the only effect is that the operation disappears from the list earlier.
+    let _ = node.context.control.region(&Command::Note(note)).await;
     Ok(warnings)
 }
 

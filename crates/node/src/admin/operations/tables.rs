@@ -4,7 +4,6 @@
 
 use super::entry::{Cancellation, Entry, Kind, Measure, StallWatch, past_point_of_no_return};
 use crate::node::Node;
-use meridian_control::feature_level::{Feature, FeatureLevel};
 use meridian_control::global::operations::Outcome;
 use meridian_control::region::{IndexRecord, RegionState, TableRecord};
 use meridian_control::strong::Phase;
@@ -16,11 +15,7 @@ use std::time::Duration;
 /// How long the list waits for the other regions to tell whether a strong table has lost its quorum.
 const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn table_entries(
-    state: &RegionState,
-    level: FeatureLevel,
-    table: &TableRecord,
-) -> Vec<Entry> {
+pub(super) fn table_entries(state: &RegionState, table: &TableRecord) -> Vec<Entry> {
     let mut entries = Vec::from_iter(conversion_entry(state, table));
     if table.has_split_in_progress() {
         let cancellation =
@@ -36,7 +31,7 @@ pub(super) fn table_entries(
         )));
     }
     let creating = table.indexes.iter().filter(|index| index.status == IndexStatus::Creating);
-    entries.extend(creating.map(|index| index_entry(state, level, table, index)));
+    entries.extend(creating.map(|index| index_entry(state, table, index)));
     entries.extend(table_split_entry(state, table));
     entries.extend(restore_entry(state, table));
     entries
@@ -90,12 +85,7 @@ pub(super) async fn note_quorum_loss(node: &Node, entry: &mut Entry) {
     }
 }
 
-fn index_entry(
-    state: &RegionState,
-    level: FeatureLevel,
-    table: &TableRecord,
-    index: &IndexRecord,
-) -> Entry {
+fn index_entry(state: &RegionState, table: &TableRecord, index: &IndexRecord) -> Entry {
     let subject = format!("{}/{}", table.name, index.name());
     let progress = describe_fill_progress(table, index.unfilled.len());
     let entry =
@@ -104,7 +94,7 @@ fn index_entry(
         return entry(Err("it is a part of the creation of its table or replica".to_owned()));
     }
     // The index of a global table may be serving in another region, where a deadline must not delete it.
-    let is_regional = !table.is_shared() && level.allows(Feature::Cancellation);
+    let is_regional = !table.is_shared();
     let cancellation = match is_regional {
         true => Cancellation::AbortIndex { table: table.id, index: index.id },
         false => {

@@ -10,7 +10,6 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::outages::messages::{OBSERVED_TABLES_MAX, PostedObservation};
 use meridian_admin::outages::records;
 use meridian_admin::types::OutageRecords;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{Command, OutageCommand};
 use meridian_replica::context::NodeContext;
 use meridian_replica::errors::admin_result;
@@ -30,8 +29,10 @@ pub(super) async fn observe(
 ) -> Result<(), AdminError> {
     let PostedObservation { now_ms, mut observation } = posted;
     let global = node.control.global_state();
-    let allowed = global.feature_level().require(Feature::OutageRecords);
-    allowed.map_err(|error| AdminError::Refused(error.to_string()))?;
+    if !global.is_supported() {
+        let text = "this node has not caught up with the global group yet";
+        return Err(AdminError::Unavailable(text.to_owned()));
+    }
     let reasons = observation.departure.iter().chain(&observation.incomplete_reason);
     let ids = observation.lost_routers.iter().chain([&observation.id]);
     check_texts(reasons.chain(ids).chain(observation.tables.keys()))?;

@@ -6,7 +6,6 @@
 use super::propose;
 use crate::node::Node;
 use meridian_admin::backend::AdminError;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, OutageCommand};
 use meridian_control::outages::Outage;
 use meridian_replica::tasks::backoff::Backoff;
@@ -84,7 +83,7 @@ async fn record(node: &Node, report: &TaskReporter) {
 }
 
 fn has_work(global: &GlobalState) -> bool {
-    global.feature_level().allows(Feature::OutageRecords)
+    global.is_supported()
         && (!global.records_outages()
             || global.outages().outages.iter().any(|it| it.awaits_stranded_count()))
 }

@@ -3,4 +3,3 @@
 pub(crate) mod access;
 pub(crate) mod buckets;
 pub(crate) mod policies;
-pub(crate) mod policy_level;

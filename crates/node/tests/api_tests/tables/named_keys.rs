@@ -84,10 +84,10 @@ async fn a_table_and_its_replica_change_their_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_without_named_keys_accepts_only_the_managed_key() {
+async fn a_cluster_without_named_keys_accepts_only_the_managed_key() {
     let cluster = Cluster::start_with(1, |options| {
         options.options.region = REGIONS[0].to_owned();
-        options.require_named_keys = None;
+        options.require_named_keys = true;
     });
     let served = Served { cluster: cluster.await };
     let made =

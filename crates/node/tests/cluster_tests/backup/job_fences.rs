@@ -4,7 +4,6 @@ use crate::cluster_tests::harness::accounts::{KEYS, TABLES, start};
 use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_api::backend::Backend;
 use meridian_base::JobToken;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::{Action, Returns, Write};
 use meridian_replica::messages::items::ItemRequest;
@@ -38,7 +37,7 @@ async fn assert_fences(cluster: &Cluster, number: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fence_holds_in_the_region_and_in_its_write_region() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     assert_fences(&cluster, 1).await;
     let replication = &cluster.node(1).replication;
     answered(async || replication.move_tables(vec![TABLE.into()], Some("region-1".into())).await)

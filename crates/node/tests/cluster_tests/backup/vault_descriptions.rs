@@ -11,7 +11,6 @@ use meridian_admin::types::{
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::{ArchiveOptions, Vault};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_node::Node;
 use object_store::ObjectStoreExt;
@@ -21,13 +20,13 @@ use std::time::Duration;
 /// Longer than the interval at which leaders look for changes.
 const QUIET: Duration = Duration::from_millis(2500);
 
-async fn start(level: FeatureLevel, regions: u64) -> (Cluster, Arc<FaultyStore>) {
+async fn start(regions: u64) -> (Cluster, Arc<FaultyStore>) {
     let store = Arc::new(FaultyStore::new());
     store.deny_deletion("");
     let archive = ArchiveOptions::new(Arc::new(FaultyStore::new()), MasterKey::new([7; 32]));
     let key = Arc::new(MasterKey::new([99; 32]).into());
     let vault = Vault { store: store.clone(), key, storage_class: None };
-    let cluster = Cluster::start_at(level, regions, |options| {
+    let cluster = Cluster::start_with(regions, |options| {
         options.archive = Some(archive.clone());
         options.vaults = [("far".to_owned(), vault.clone())].into();
     })
@@ -65,7 +64,7 @@ async fn all_show(cluster: &Cluster, what: &str, holds: impl Fn(&RegionDescripti
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_region_describes_the_cluster_once_it_uses_the_vault_and_overwrites_nothing() {
-    let (cluster, vault) = start(FeatureLevel::LATEST, 2).await;
+    let (cluster, vault) = start(2).await;
     let node = cluster.node(1);
     cluster.add_replica(2).await;
     apply_plan(node, true).await;
@@ -109,7 +108,7 @@ async fn every_region_describes_the_cluster_once_it_uses_the_vault_and_overwrite
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_description_shows_a_deletion_and_an_earlier_one_replaces_it_if_it_is_damaged() {
-    let (cluster, vault) = start(FeatureLevel::LATEST, 1).await;
+    let (cluster, vault) = start(1).await;
     let node = cluster.node(1);
     let id = node.table("t").unwrap().id;
     let backup = back_up(node, "one").await;
@@ -135,7 +134,7 @@ async fn a_description_shows_a_deletion_and_an_earlier_one_replaces_it_if_it_is_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_archive_shows_which_tables_are_archived() {
-    let (cluster, _) = start(FeatureLevel::LATEST, 1).await;
+    let (cluster, _) = start(1).await;
     let node = cluster.node(1);
     let id = node.table("t").unwrap().id.0;
     let own = node.archive.own_archive().unwrap().cluster;
@@ -153,8 +152,9 @@ async fn the_archive_shows_which_tables_are_archived() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_later_of_two_writers_changes_nothing_and_old_descriptions_go_if_the_vault_permits() {
-    // At this level, the leader writes none of its own.
-    let (cluster, vault) = start(FeatureLevel(3), 1).await;
+    let (cluster, vault) = start(1).await;
+    // The leader must write no description of its own.
+    cluster.node(1).context.tasks.set_suspended("vault descriptions", true);
     let listed = async || cluster.node(1).archive.own_descriptions(Some("far")).await.unwrap();
     let numbered = |last_backup| RegionDescription { last_backup, ..RegionDescription::default() };
     let leader = listed().await;
@@ -173,18 +173,5 @@ async fn the_later_of_two_writers_changes_nothing_and_old_descriptions_go_if_the
     }
     assert_eq!(vault.names("/meta/").await.len(), 32);
     assert_eq!(listed().await.newest().await.unwrap(), Some(numbered(45)));
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_can_be_rolled_back_writes_only_the_formats_of_release_0_4_0() {
-    let (cluster, vault) = start(FeatureLevel(3), 1).await;
-    let node = cluster.node(1);
-    apply_plan(node, false).await;
-    request_copy(node, back_up(node, "one").await).await;
-    let listed = async || node.restores.list_archive(Some("far".into())).await.unwrap().archived;
-    eventually("the copy is listed", async || listed().await.len() == 1).await;
-    tokio::time::sleep(QUIET).await;
-    assert_eq!((listed().await[0].table_id, vault.puts("/tables/")), (None, 0));
     cluster.stop().await;
 }

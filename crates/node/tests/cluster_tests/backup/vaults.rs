@@ -301,7 +301,7 @@ async fn a_repeated_copy_replaces_a_damaged_meta_object_and_the_chunks_of_an_ear
     }
     await_repair(node, backup, &vault, &chunks).await;
 
-    // Only the chunks need the lost key, and they are the oldest objects, as after a repair by an earlier release.
+    // Only the chunks need the lost key, and they are the oldest objects.
     for (name, bytes) in &chunks {
         vault.put(name, bytes.clone().into()).await.unwrap();
     }

@@ -6,21 +6,17 @@ use crate::cluster_tests::harness::testing::{Cluster, eventually};
 use crate::cluster_tests::tables::streams::turn_on;
 use meridian_admin::backend::TriggerCall;
 use meridian_admin::types::{DeleteTriggerRequest, TriggerState};
-use meridian_control::feature_level::FeatureLevel;
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mistakes_are_refused_and_store_nothing() {
     let handlers = Handlers::default();
-    let cluster =
-        Cluster::start_at(FeatureLevel(2), 1, |it| it.destinations = handlers.destinations()).await;
+    let cluster = Cluster::start_with(1, |it| it.destinations = handlers.destinations()).await;
     let node = cluster.node(1);
     let refuses = async |request, expected: &str| {
         let error = create(node, request).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     };
-    refuses(json!({}), "upgrade finalize").await;
-    node.upgrade.finalize_upgrade().await.unwrap();
     refuses(json!({}), "no table t").await;
     cluster.make_table().await;
     refuses(json!({}), "no enabled stream").await;

@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::Cluster;
 use crate::cluster_tests::tables::streams::turn_on;
 use meridian_admin::backend::TriggerCall;
 use meridian_admin::types::TriggerState;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_node::admin::inspect::status;
 use serde_json::{Map, Value, json};
 
@@ -21,10 +20,9 @@ fn add_conditions(pattern: &mut Map<String, Value>, prefix: &str, record: &Value
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dotted_paths_wait_for_the_upgrade_and_reach_every_field_of_a_record() {
+async fn dotted_paths_reach_every_field_of_a_record() {
     let handlers = Handlers::default();
-    let cluster =
-        Cluster::start_at(FeatureLevel(3), 1, |it| it.destinations = handlers.destinations()).await;
+    let cluster = Cluster::start_with(1, |it| it.destinations = handlers.destinations()).await;
     let node = cluster.node(1);
     cluster.make_table().await;
     turn_on(node).await;
@@ -34,9 +32,6 @@ async fn dotted_paths_wait_for_the_upgrade_and_reach_every_field_of_a_record() {
         json!({"name": name, "from_trim_horizon": true, "options": options})
     };
     let dotted = request("main", json!({"dynamodb.NewImage.v.S": ["b"]}));
-    let error = create(node, dotted.clone()).await.unwrap_err().to_string();
-    assert!(error.contains("upgrade finalize"), "{error}");
-    node.upgrade.finalize_upgrade().await.unwrap();
     create(node, dotted).await.unwrap();
     receives(&handlers.main, "b").await;
 

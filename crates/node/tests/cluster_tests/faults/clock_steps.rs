@@ -11,7 +11,6 @@ use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
 use meridian_base::Clock;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_runtime as rt;
@@ -43,11 +42,11 @@ struct Stepped {
 }
 
 impl Stepped {
-    async fn start(level: FeatureLevel, regions: usize) -> Stepped {
+    async fn start(regions: usize) -> Stepped {
         let ahead_ms = Arc::new(AtomicU64::new(0));
         let store = Arc::new(object_store::memory::InMemory::new());
         let archive = ArchiveOptions::new(store, MasterKey::new([7; 32]));
-        let cluster = Cluster::start_at(level, regions as u64, |options| {
+        let cluster = Cluster::start_with(regions as u64, |options| {
             let wall = Arc::clone(&options.options.clock);
             options.options.clock =
                 Arc::new(SteppedClock { wall, ahead_ms: Arc::clone(&ahead_ms) });
@@ -152,7 +151,7 @@ const PARKED: &str = "their versions are ahead of its clock";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_parked_change_counts_as_lag_and_prevents_planned_moves() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
+    let stepped = Stepped::start(2).await;
     stepped.clock_error(HOUR_MS).await;
     stepped.deposit(1).await;
     stepped.await_parked(1, 2).await;
@@ -185,7 +184,7 @@ async fn a_parked_change_counts_as_lag_and_prevents_planned_moves() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_abort_is_refused_while_forwarded_writes_are_parked() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
+    let stepped = Stepped::start(2).await;
     stepped.clock_error(HOUR_MS).await;
     let node = stepped.cluster.node(1);
     let record = || node.context.control.global_state().regions()["region-1"].clone();
@@ -203,7 +202,7 @@ async fn an_abort_is_refused_while_forwarded_writes_are_parked() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_rpo_limit_refuses_writes_that_would_be_parked_for_longer() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
+    let stepped = Stepped::start(2).await;
     set_limit(&stepped.cluster, Some(RpoLimit::MIN)).await;
     stepped.clock_error(HOUR_MS).await;
     let deposit = (Operation::UpdateItem, add(TABLE, "a"));
@@ -216,7 +215,7 @@ async fn an_rpo_limit_refuses_writes_that_would_be_parked_for_longer() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_replica_is_not_complete_while_its_items_are_parked() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 3).await;
+    let stepped = Stepped::start(3).await;
     stepped.clock_error(HOUR_MS).await;
     let body =
         json!({"TableName": TABLE, "ReplicaUpdates": [{"Create": {"RegionName": "region-3"}}]});
@@ -233,10 +232,9 @@ async fn a_new_replica_is_not_complete_while_its_items_are_parked() {
     stepped.cluster.stop().await;
 }
 
-/// The marker needs no finalization, but a rewind needs level 4.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_time_that_a_step_has_made_ambiguous_is_refused_also_afterwards() {
-    let stepped = Stepped::start(FeatureLevel(4), 1).await;
+    let stepped = Stepped::start(1).await;
     let node = stepped.cluster.node(1);
     stepped.set_recovery(TABLE, true).await;
     stepped.await_restorable(TABLE, 1).await;
@@ -289,7 +287,7 @@ async fn a_time_that_a_step_has_made_ambiguous_is_refused_also_afterwards() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_backup_of_a_deleted_table_has_the_writes_that_are_ahead() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 1).await;
+    let stepped = Stepped::start(1).await;
     let node = stepped.cluster.node(1);
     stepped.set_recovery(TABLE, true).await;
     stepped.await_restorable(TABLE, 1).await;
@@ -308,7 +306,7 @@ async fn the_backup_of_a_deleted_table_has_the_writes_that_are_ahead() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partition_that_sleeps_during_the_correction_is_marked_too() {
-    let stepped = Stepped::start(FeatureLevel::LATEST, 1).await;
+    let stepped = Stepped::start(1).await;
     let node = stepped.cluster.node(1);
     stepped.set_recovery(TABLE, true).await;
     stepped.await_restorable(TABLE, 1).await;
@@ -349,7 +347,7 @@ async fn new_writes_do_not_postpone_the_parked_ones_of_a_region_that_stays_ahead
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_replaces_a_table_whose_versions_are_a_year_ahead() {
     const COPY: &str = TABLES[1];
-    let stepped = Stepped::start(FeatureLevel::LATEST, 2).await;
+    let stepped = Stepped::start(2).await;
     let cluster = &stepped.cluster;
     stepped.clock_error(YEAR_MS).await;
     stepped.deposit(1).await;

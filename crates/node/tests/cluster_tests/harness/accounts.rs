@@ -3,7 +3,6 @@
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, definition, eventually};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::{RequestContext, RequestError, handle_with_tokens};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::table::ReplicaStatus::Active;
 use meridian_node::Node;
 use meridian_routing::fencing::Tokens;
@@ -17,8 +16,8 @@ pub const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 pub type Request = (Operation, Value);
 
 /// A cluster whose first `replicas` regions have the tables.
-pub async fn start(level: FeatureLevel, regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
-    let cluster = Cluster::start_at(level, regions, |options| {
+pub async fn start(regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
+    let cluster = Cluster::start_with(regions, |options| {
         options.options.partitions =
             [2, 3, 1][usize::try_from(options.options.node.0).unwrap() - 1];
     });

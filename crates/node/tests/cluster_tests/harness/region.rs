@@ -62,7 +62,7 @@ pub struct Region {
     pub snapshot_bytes_per_s_max: u64,
     /// Their named keys.
     pub named_keys: BTreeMap<String, MasterKey>,
-    pub require_named_keys: Option<bool>,
+    pub require_named_keys: bool,
 }
 
 impl Region {
@@ -73,7 +73,7 @@ impl Region {
     }
 
     /// The same, with a store for the archive, and how long what was put there stays in change logs. Partitions
-    /// upload their own segments, as they do below feature level 3 and while bundles are overdue.
+    /// upload their own segments, as they do while bundles are overdue.
     pub async fn start_with(
         engine: EngineKind,
         store: Arc<dyn ObjectStore>,
@@ -128,7 +128,7 @@ impl Region {
             repair_delay_ms: 300_000,
             snapshot_bytes_per_s_max: 0,
             named_keys: BTreeMap::new(),
-            require_named_keys: Some(false),
+            require_named_keys: false,
         };
         for id in 1..=NODES {
             region.start_node(id).await;

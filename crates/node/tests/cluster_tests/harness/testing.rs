@@ -91,8 +91,9 @@ pub fn options(id: u64, peer: String) -> NodeOptions {
         vaults: BTreeMap::new(),
         master_key: None,
         named_keys: BTreeMap::new(),
-        require_admin_nonces: Some(false),
-        require_named_keys: Some(false),
+        require_admin_nonces: false,
+        require_named_keys: false,
+        upgrade_without_rollback: false,
     }
 }
 
@@ -142,8 +143,12 @@ impl Cluster {
         Cluster::start_at(FeatureLevel::LATEST, regions, change).await
     }
 
-    /// The same at a feature level: at the baseline it is an upgraded cluster that was not finalized.
-    pub async fn start_at(
+    /// An upgraded cluster that has not been finalized.
+    pub async fn start_unfinalized(regions: u64) -> Cluster {
+        Cluster::start_at(FeatureLevel::FLOOR, regions, |_| ()).await
+    }
+
+    async fn start_at(
         feature_level: FeatureLevel,
         regions: u64,
         change: impl Fn(&mut NodeOptions),

@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, eventually};
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_base::NodeId;
 use meridian_control::NodeState;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Claim, RegionStatus};
 use meridian_membership::bootstrap::record;
 use meridian_node::NodeOptions;
@@ -79,32 +78,19 @@ async fn a_new_region_needs_region_add_and_an_evacuated_one_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_does_not_choose_between_clusters_or_join_one_that_is_not_finalized() {
-    let (old, other) = tokio::join!(
-        Cluster::start_at(FeatureLevel::BASELINE, 1, |_| ()),
-        Fleet::bootstrap(&[FAR])
-    );
+async fn a_node_does_not_choose_between_clusters() {
+    let (one, other) = tokio::join!(Cluster::start(1), Fleet::bootstrap(&[FAR]));
     let mut fleet = Fleet::new();
-    let seed = old.node(1).context.options.addresses.peer.clone();
+    let seed = one.node(1).context.options.addresses.peer.clone();
     let with_seeds = |seeds: Vec<String>| {
         |options: &mut NodeOptions| {
             (options.options.auto_join, options.options.seeds) = (true, seeds)
         }
     };
-    let both = vec![seed.clone(), other.addresses[&FAR].clone()];
+    let both = vec![seed, other.addresses[&FAR].clone()];
     fleet.try_start(2, with_seeds(both)).await.unwrap();
     fleet.waits_for(2, "its seeds belong to the clusters").await;
-
-    for id in [3, 4] {
-        fleet.try_start(id, with_seeds(vec![seed.clone()])).await.unwrap();
-        fleet.waits_for(id, "upgrade finalize").await;
-    }
-    fleet.stop_node(2).await;
-    answered(async || old.node(1).membership.node_add(3).await).await;
-    assert_eq!(old.node(1).context.control.global_state().nodes()[&NodeId(3)].claim, None);
-    answered(async || old.node(1).upgrade.finalize_upgrade().await).await;
-    fleet.is_ready().await;
-    tokio::join!(fleet.stop(), other.stop(), old.stop());
+    tokio::join!(fleet.stop(), other.stop(), one.stop());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,13 +13,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 fn has_level(node: &Arc<Node>, level: FeatureLevel) -> bool {
-    (node.context.feature_level(), node.context.identity_file.feature_level()) == (level, level)
+    node.context.control.global_state().feature_level() == level
+        && node.context.identity_file.feature_level() == level
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_serves_at_the_highest_level() {
     let cluster = Cluster::start(2).await;
-    assert!(cluster.nodes.iter().all(|node| has_level(node, FeatureLevel::LATEST)));
+    for node in &cluster.nodes {
+        assert!(has_level(node, FeatureLevel::LATEST));
+        assert!(!node.context.control.global_state().keeps_old_backups());
+    }
     let result = cluster.node(1).call(AdminCall::FinalizeUpgrade).await.unwrap();
     assert_eq!(result["raised"], false);
     cluster.stop().await;
@@ -27,7 +31,7 @@ async fn a_new_cluster_serves_at_the_highest_level() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
-    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
+    let cluster = Cluster::start_unfinalized(3).await;
     let node = cluster.node(1);
     cluster.node(3).context.options.switch.set(true);
     eventually("node 3 is cut off", async || !node.context.is_alive(NodeId(3))).await;
@@ -36,9 +40,9 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
         matches!(&refusal, Err(AdminError::Refused(text)) if text.contains("node 3 does not respond")),
         "{refusal:?}"
     );
-    assert!(cluster.nodes.iter().all(|node| has_level(node, FeatureLevel::BASELINE)));
+    assert!(cluster.nodes.iter().all(|node| has_level(node, FeatureLevel::FLOOR)));
     let status = node.call(AdminCall::Status).await.unwrap();
-    assert_eq!(status["feature_level"], 1);
+    assert_eq!(status["feature_level"], 5);
     assert_eq!(status["nodes"][0]["version"], env!("CARGO_PKG_VERSION"));
     assert!(status["nodes"][2]["version"].is_null(), "{status}");
 
@@ -48,13 +52,14 @@ async fn finalizing_requires_every_node_and_otherwise_changes_nothing() {
     for node in &cluster.nodes {
         assert_eq!(node.context.identity_file.feature_level(), FeatureLevel::LATEST);
         eventually("the level is known", async || has_level(node, FeatureLevel::LATEST)).await;
+        assert!(!node.context.control.global_state().keeps_old_backups());
     }
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_finalization_completes_unaided() {
-    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
+    let cluster = Cluster::start_unfinalized(3).await;
     store_feature_level(&cluster.node(2).context, FeatureLevel::LATEST).unwrap();
     for node in &cluster.nodes {
         eventually("it is finalized", async || has_level(node, FeatureLevel::LATEST)).await;

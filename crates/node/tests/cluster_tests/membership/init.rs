@@ -137,16 +137,16 @@ async fn a_repeated_init_keeps_the_feature_level_of_the_first_attempt() {
     fleet.start(2, &[1]).await;
     let nodes = fleet.nodes.iter().map(|(id, node)| (*id, node.context.bootstrap_node())).collect();
     let first = Bootstrap {
-        feature_level: FeatureLevel::BASELINE,
+        feature_level: FeatureLevel::FLOOR,
         directories: [(2, fleet.node(2).membership.guard.starts.directory())].into(),
         ..record::plan(nodes, new_cluster_id(), 1)
     };
     fleet.node(1).membership.groups.store_bootstrap_and_open(&first).await.unwrap();
     answered(async || fleet.node(2).membership.cluster_init(None).await).await;
     fleet.is_ready().await;
-    assert!(
-        fleet.nodes.values().all(|node| node.context.feature_level() == FeatureLevel::BASELINE)
-    );
+    for node in fleet.nodes.values() {
+        assert_eq!(node.context.control.global_state().feature_level(), FeatureLevel::FLOOR);
+    }
     fleet.stop().await;
 }
 

@@ -150,7 +150,7 @@ async fn an_uninvited_node_gets_no_vote_although_it_is_active() {
     fleet.start(3, &[1]).await;
     let node = fleet.node(3).context.id();
     let new = fleet.node(3).context.bootstrap_node();
-    // Below feature level 3, an addition that is interrupted before the invitation leaves these records.
+    // Both groups record the node, but it has no invitation.
     let register = record::upsert_command(node, &new);
     let join = Command::JoinNode { node, zone: new.zone, addresses: new.addresses };
     answered(async || fleet.node(1).context.control.region(&join).await).await.unwrap();

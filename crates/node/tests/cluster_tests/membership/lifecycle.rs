@@ -1,20 +1,17 @@
 //! Additions, drains and removals of nodes that are interrupted, cancelled or delayed.
 
 use crate::cluster_tests::harness::fleet::Fleet;
-use crate::cluster_tests::harness::testing::new_cluster_id;
 use crate::cluster_tests::harness::testing::{
     answered, change, eventually, make_table, put, strong_get,
 };
 use meridian_admin::backend::AdminError;
 use meridian_base::{GroupId, NodeId};
 use meridian_control::NodeState;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::node::Intent;
 use meridian_membership::bootstrap::record;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_placement::planner::passes::global_voters;
 use meridian_placement::planner::steps::step_here;
-use meridian_replica::identity::Bootstrap;
 use meridian_replica::messages::control::{ControlResponse, GroupChange, GroupStep};
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -59,49 +56,6 @@ async fn a_drain_without_a_spare_node_keeps_the_third_replica_until_it_is_remove
     await_state(&fleet, 3, NodeState::Removed { replaced_by: None }).await;
     answered(async || node.membership.node_remove(3, false).await).await;
     assert_eq!(node.membership.remaining_replicas_or_vote(drained), None);
-    fleet.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_before_finalization_ends_when_its_drain_is_cancelled() {
-    let mut fleet = Fleet::new();
-    for id in 1..=3 {
-        fleet.start(id, &[]).await;
-    }
-    let founders =
-        fleet.nodes.iter().map(|(id, node)| (*id, node.context.bootstrap_node())).collect();
-    let feature_level = FeatureLevel::BASELINE;
-    let founded = Bootstrap { feature_level, ..record::plan(founders, new_cluster_id(), 1) };
-    for node in fleet.nodes.values() {
-        node.membership.groups.store_bootstrap_and_open(&founded).await.unwrap();
-    }
-    fleet.is_ready().await;
-    let membership = &fleet.node(3).membership;
-    make_table(fleet.node(1)).await;
-    fleet.has_three_voters().await;
-    // Node 3 keeps its replicas.
-    fleet.nodes.values().for_each(|node| node.context.tasks.set_suspended("planner", true));
-
-    let is_draining = || {
-        fleet.node(1).context.control.global_state().nodes()[&NodeId(3)].state
-            == NodeState::Draining
-    };
-    let cancellations = async {
-        loop {
-            eventually("the node is draining", async || is_draining()).await;
-            let _ = membership.cancel_drain(NodeId(3)).await;
-        }
-    };
-    let removal = answered(async || match membership.node_remove(3, false).await {
-        Err(AdminError::Refused(reason)) => Ok(reason),
-        other => Err(other),
-    });
-    let reason = tokio::select! {
-        biased;
-        reason = removal => reason,
-        () = cancellations => unreachable!("the loop does not end"),
-    };
-    assert_eq!(reason, "the removal of node 3 was cancelled");
     fleet.stop().await;
 }
 

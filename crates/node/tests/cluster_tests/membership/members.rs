@@ -59,7 +59,7 @@ async fn protection_holds_against_another_region() {
     cluster.stop().await;
 }
 
-/// Refuses every call, as a node does while it converts the data of an older release.
+/// Refuses every call, as a node does while it converts its data.
 struct Starting;
 
 #[async_trait]

@@ -12,7 +12,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_admin::types::PromoteRequest;
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
 use meridian_control::region::{Command, TableRecord};
 use meridian_control::table::ReplicaStatus;
@@ -47,8 +46,8 @@ pub(super) async fn finish_backfill(cluster: &Cluster, region: usize) {
 }
 
 /// The last region is being backfilled, and the others have account "b".
-async fn backfilling(level: FeatureLevel, regions: usize) -> Cluster {
-    let cluster = start(level, regions as u64, regions - 1, &[TABLE]).await;
+async fn backfilling(regions: usize) -> Cluster {
+    let cluster = start(regions as u64, regions - 1, &[TABLE]).await;
     succeeds(&cluster, 1, &(Operation::UpdateItem, add(TABLE, "b"))).await;
     eventually("it is replicated", async || {
         balance(&cluster, regions - 1, TABLE, "b").await.is_some()
@@ -69,7 +68,7 @@ async fn is_refused(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_are_forwarded_and_the_takeover_loses_no_increment() {
-    let cluster = backfilling(FeatureLevel::LATEST, 2).await;
+    let cluster = backfilling(2).await;
     let before = balance(&cluster, 1, TABLE, "b").await.unwrap().to_string();
     let get = succeeds(&cluster, 2, &(Operation::GetItem, key(TABLE, "b"))).await;
     assert_eq!(get["Item"]["n"]["N"], before);
@@ -93,22 +92,8 @@ async fn requests_are_forwarded_and_the_takeover_loses_no_increment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_is_not_finalized_refuses_requests() {
-    let cluster = backfilling(FeatureLevel(3), 2).await;
-    let scan = (Operation::Scan, json!({"TableName": TABLE}));
-    for request in
-        [increment(), (Operation::GetItem, key(TABLE, "b")), scan, deposit("first", &KEYS)]
-    {
-        assert!(is_refused(&cluster, 2, &request).await, "{request:?}");
-    }
-    finish_backfill(&cluster, 2).await;
-    assert!(balance(&cluster, 2, TABLE, "b").await.is_some());
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_complete_replica_serves_when_the_source_fails() {
-    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let cluster = backfilling(3).await;
     cluster.node(1).stop().await;
     assert!(balance(&cluster, 3, TABLE, "b").await.is_some());
     succeeds(&cluster, 3, &increment()).await;
@@ -119,7 +104,7 @@ async fn another_complete_replica_serves_when_the_source_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_do_not_return_to_a_source_that_has_failed() {
-    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let cluster = backfilling(3).await;
     let faults = &cluster.node(1).faults;
     faults.set_network_faults(&[region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 1)]);
     balance(&cluster, 3, TABLE, "b").await;
@@ -139,7 +124,7 @@ async fn requests_do_not_return_to_a_source_that_has_failed() {
 /// A restart would make a node forget what the routers have reported.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_catalog_records_a_source_that_the_routers_have_left() {
-    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let cluster = backfilling(3).await;
     let node = cluster.node(3);
     node.context.notices.add_abandoned([("region-1".to_owned(), 0)].into());
     eventually("the region is recorded", async || {
@@ -151,7 +136,7 @@ async fn the_catalog_records_a_source_that_the_routers_have_left() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recorded_source_serves_again_only_after_its_failback() {
-    let cluster = backfilling(FeatureLevel::LATEST, 3).await;
+    let cluster = backfilling(3).await;
     let node = cluster.node(3);
     let table = node.table(TABLE).unwrap().id;
     let record = Command::SetFailedSources { table, regions: ["region-1".to_owned()].into() };
@@ -174,7 +159,7 @@ async fn a_recorded_source_serves_again_only_after_its_failback() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_partial_replica_serves_only_after_its_promotion() {
-    let cluster = start(FeatureLevel::LATEST, 3, 1, &[TABLE]).await;
+    let cluster = start(3, 1, &[TABLE]).await;
     begin_backfill(&cluster, 2).await;
     let node = cluster.node(2);
     let promote =
@@ -203,7 +188,7 @@ async fn the_last_partial_replica_serves_only_after_its_promotion() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_being_removed_provides_no_backup() {
-    let cluster = backfilling(FeatureLevel::LATEST, 2).await;
+    let cluster = backfilling(2).await;
     let table = cluster.node(2).table(TABLE).unwrap();
     let mut going = TableRecord::clone(&cluster.node(1).table(TABLE).unwrap());
     assert!(

@@ -8,7 +8,6 @@ use crate::cluster_tests::harness::testing::{
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{Fault, FaultKind, Traffic};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{AutomaticLoss, RegionStatus};
 use meridian_control::health::Currency;
 use meridian_node::Node;
@@ -50,8 +49,7 @@ async fn write_while_isolated(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
-    // The rule needs no stored format, so it also protects a cluster that is not finalized.
-    let cluster = start(FeatureLevel(4), 2, 2, &TABLES[..1]).await;
+    let cluster = start(2, 2, &TABLES[..1]).await;
     let returning = cluster.node(1);
     let survivor = cluster.node(2);
     let create_regional =
@@ -87,8 +85,8 @@ async fn a_returning_region_holds_routed_writes_until_it_has_caught_up() {
 }
 
 /// Region 1 has three nodes and the majority of the global group, and region 2 has one node.
-async fn primary_and_standby(level: FeatureLevel) -> Cluster {
-    let cluster = Cluster::start_at(level, 4, |options| {
+async fn primary_and_standby() -> Cluster {
+    let cluster = Cluster::start_with(4, |options| {
         options.options.auto_fail_ms = Some(3_000);
         if options.options.node.0 > 2 {
             options.options.region = "region-1".into();
@@ -107,26 +105,24 @@ fn standby_status(cluster: &Cluster) -> (RegionStatus, Option<AutomaticLoss>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_that_kept_serving_while_it_was_marked_lost_returns_by_itself() {
-    for level in [FeatureLevel(4), FeatureLevel::LATEST] {
-        let cluster = primary_and_standby(level).await;
-        write_while_isolated(&cluster).await;
-        eventually("the primary marks the standby Lost", async || {
-            standby_status(&cluster).0 == RegionStatus::Lost
-        })
-        .await;
-        set_faults(&cluster, &[]);
-        eventually("the standby is Active again", async || {
-            succeeds(&cluster, 2, &increment()).await;
-            standby_status(&cluster) == (RegionStatus::Active, None)
-        })
-        .await;
-        cluster.stop().await;
-    }
+    let cluster = primary_and_standby().await;
+    write_while_isolated(&cluster).await;
+    eventually("the primary marks the standby Lost", async || {
+        standby_status(&cluster).0 == RegionStatus::Lost
+    })
+    .await;
+    set_faults(&cluster, &[]);
+    eventually("the standby is Active again", async || {
+        succeeds(&cluster, 2, &increment()).await;
+        standby_status(&cluster) == (RegionStatus::Active, None)
+    })
+    .await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn background_writers_wait_until_an_operator_confirms_the_decision_of_one_region() {
-    let cluster = primary_and_standby(FeatureLevel::LATEST).await;
+    let cluster = primary_and_standby().await;
     let primary = cluster.node(1);
     let table = primary.table(TABLES[0]).unwrap().id;
     answered(async || primary.context.confirm_current(table).await).await;
@@ -157,7 +153,7 @@ async fn fail_region_2(node: &Node) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn background_writers_pause_while_a_majority_could_reactivate_a_lost_region() {
-    let cluster = start(FeatureLevel::LATEST, 3, 2, &TABLES[..1]).await;
+    let cluster = start(3, 2, &TABLES[..1]).await;
     let survivor = cluster.node(1);
     let table = survivor.table(TABLES[0]).unwrap().id;
     set_faults(&cluster, &[isolate(2)]);

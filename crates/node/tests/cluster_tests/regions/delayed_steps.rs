@@ -7,7 +7,6 @@ use meridian_admin::backend::AdminError;
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::GroupId;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_node::Node;
@@ -29,11 +28,7 @@ fn described_status(cluster: &Cluster) -> Option<ReplicaStatus> {
 
 /// The result is ignored, because a retry after an unknown outcome is refused.
 async fn propose(node: &Node, command: Command) {
-    let command = if node.context.has_conditional_commands() {
-        Command::If { expected: Vec::new(), commands: vec![command] }
-    } else {
-        command
-    };
+    let command = Command::If { expected: Vec::new(), commands: vec![command] };
     let _ = answered(async || node.context.control.global(&command).await).await;
 }
 
@@ -104,7 +99,7 @@ async fn a_late_deletion_spares_a_later_table_and_requires_its_term() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_first_replica_that_is_refused_leaves_no_global_record() {
-    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 3, |_| ()).await;
+    let cluster = Cluster::start(3).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     let region = "region-3".to_owned();
@@ -118,36 +113,34 @@ async fn a_first_replica_that_is_refused_leaves_no_global_record() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_that_was_checked_before_a_failback_removes_nothing() {
-    for level in [FeatureLevel::BASELINE, FeatureLevel::LATEST] {
-        let cluster = Cluster::start_at(level, 3, |_| ()).await;
-        cluster.make_table().await;
-        cluster.add_replica(3).await;
-        let node = cluster.node(1);
-        let region = "region-3";
-        let set_status = async |to, expected_epoch| {
-            let region = region.to_owned();
-            propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
-        };
-        let counts = || {
-            let state = node.context.control.global_state();
-            (state.tables_of(region).count(), state.nodes_of(region).count())
-        };
-        set_status(RegionStatus::Lost, 1).await;
-        let checked = node.context.control.global_state();
-        set_status(RegionStatus::Recovering, 2).await;
-        eventually("the removal is refused", async || {
-            matches!(
-                node.regions.retire(&checked, region, 2).await.unwrap_err(),
-                AdminError::Refused(_)
-            )
-        })
-        .await;
-        assert_eq!(counts(), (1, 1));
+    let cluster = Cluster::start(3).await;
+    cluster.make_table().await;
+    cluster.add_replica(3).await;
+    let node = cluster.node(1);
+    let region = "region-3";
+    let set_status = async |to, expected_epoch| {
+        let region = region.to_owned();
+        propose(node, Command::SetRegionState { region, to, expected_epoch, at_ms: 2 }).await;
+    };
+    let counts = || {
+        let state = node.context.control.global_state();
+        (state.tables_of(region).count(), state.nodes_of(region).count())
+    };
+    set_status(RegionStatus::Lost, 1).await;
+    let checked = node.context.control.global_state();
+    set_status(RegionStatus::Recovering, 2).await;
+    eventually("the removal is refused", async || {
+        matches!(
+            node.regions.retire(&checked, region, 2).await.unwrap_err(),
+            AdminError::Refused(_)
+        )
+    })
+    .await;
+    assert_eq!(counts(), (1, 1));
 
-        answered(async || node.regions.region_remove(region, true).await).await;
-        eventually("the region is removed", async || counts() == (0, 0)).await;
-        cluster.stop().await;
-    }
+    answered(async || node.regions.region_remove(region, true).await).await;
+    eventually("the region is removed", async || counts() == (0, 0)).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

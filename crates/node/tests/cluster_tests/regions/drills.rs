@@ -12,7 +12,6 @@ use meridian_admin::types::{
 };
 use meridian_api::backend::Backend;
 use meridian_control::drills::lease::{Claims, RegionClaim, SeenRoute};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::RegionStatus;
 use meridian_node::Node;
 use meridian_node::admin::operations::{cancel_operation, list_operations};
@@ -94,7 +93,7 @@ fn status(node: &Node) -> RegionStatus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_silent_drill_is_undone_across_a_change_of_leader() {
-    let cluster = start(FeatureLevel::LATEST, 3, 2, &[TABLE]).await;
+    let cluster = start(3, 2, &[TABLE]).await;
     create(&cluster, 2, &[DRILL]).await;
     let node = cluster.node(2);
     let tables = vec![TABLE.to_owned(), DRILL.to_owned()];
@@ -164,8 +163,8 @@ async fn an_undo_that_cannot_complete_is_cancelled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn runs_are_recorded_from_feature_level_4() {
-    let cluster = Cluster::start_at(FeatureLevel(3), 1, |_| ()).await;
+async fn runs_are_recorded_and_measured() {
+    let cluster = Cluster::start(1).await;
     let node = cluster.node(1);
     let result = TableResult {
         table: TABLE.to_owned(),
@@ -177,13 +176,6 @@ async fn runs_are_recorded_from_feature_level_4() {
     let region = Some(REGION.to_owned());
     let run = Run { id, region, began_ms: 5, ended_ms: 9, tables: vec![result], ..Run::default() };
     let record = async |run: Run| call::<serde_json::Value>(node, DrillCall::Record(run)).await;
-    assert!(!call::<DrillLease>(node, DrillCall::Lease).await.unwrap().is_supported);
-    eventually("it is refused", async || {
-        matches!(record(run.clone()).await, Err(AdminError::Refused(why)) if why.contains("level 4"))
-    })
-    .await;
-
-    answered(async || node.upgrade.finalize_upgrade().await).await;
     answered(async || record(run.clone()).await).await;
     eventually("an unknown region is refused", async || {
         let elsewhere = Run { region: Some("mars".to_owned()), ..run.clone() };

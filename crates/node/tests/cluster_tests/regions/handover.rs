@@ -15,7 +15,6 @@ use meridian_admin::notice::Notice;
 use meridian_api::RequestError;
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_base::{Cause, Change, Hlc, Incarnation, Origin, Position, Version, VersionVector};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionRecord, RegionStatus};
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{Participant, Transact, TransactId, TransactRef};
@@ -37,7 +36,7 @@ use std::time::{Duration, Instant};
 const TARGET: &str = "region-1";
 
 async fn two_regions() -> Cluster {
-    start(FeatureLevel::LATEST, 2, 2, &TABLES[..1]).await
+    start(2, 2, &TABLES[..1]).await
 }
 
 fn record(cluster: &Cluster) -> RegionRecord {
@@ -230,7 +229,7 @@ async fn a_write_that_was_held_until_an_abort_stays_in_its_region() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_evacuation_waits_for_the_writes_that_preceded_the_last_failback() {
-    let cluster = start(FeatureLevel::LATEST, 3, 3, &TABLES[..1]).await;
+    let cluster = start(3, 3, &TABLES[..1]).await;
     let admin =
         async |call: AdminCall| answered(async || cluster.node(1).call(call.clone()).await).await;
     for heals in [true, false] {
@@ -460,7 +459,7 @@ async fn a_recovered_region_refuses_a_router_that_missed_its_evacuation() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_evacuation_avoids_a_target_that_the_routers_have_abandoned() {
-    let cluster = start(FeatureLevel::LATEST, 3, 3, &TABLES[..1]).await;
+    let cluster = start(3, 3, &TABLES[..1]).await;
     let notice = Notice {
         group: vec![TARGET.into(), "region-2".into(), "region-3".into()],
         region: TARGET.into(),
@@ -501,17 +500,6 @@ async fn a_fence_without_a_coordinator_is_cancelled() {
     eventually("the epoch advances", async || record(&cluster).handover.epoch == 1).await;
     assert_eq!(record(&cluster).handover.completed, None);
     assert_eq!(held(&cluster, 2, &token(1), &increment()).await, None);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failback_warns_below_feature_level_3() {
-    let cluster = start(FeatureLevel(2), 2, 2, &TABLES[..1]).await;
-    let response = admin(&cluster, fail_back(&cluster, false)).await;
-    assert!(response["warnings"][0].as_str().unwrap().contains("upgrade finalize"), "{response}");
-    let restored = record(&cluster);
-    assert!(restored.restored_ms.is_some() && restored.handover == Default::default());
-    assert!(cluster.node(2).context.catalog().state().handover_fences().is_empty());
     cluster.stop().await;
 }
 

@@ -12,7 +12,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::FaultKind;
 use meridian_api::backend::Backend;
 use meridian_base::{Hlc, Position, RegionId, Version};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Key};
 use meridian_partition::transact::{DECISION_RETENTION_MS, Token, TokenRecord, Transact};
 use meridian_partition::{ReadLimits, layout, read_token_log};
@@ -58,7 +57,7 @@ fn token_records(cluster: &Cluster, region: usize) -> usize {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_after_an_evacuation_or_a_failback_changes_nothing() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &TABLES[..1]).await;
+    let cluster = start(2, 2, &TABLES[..1]).await;
     let partitions = |region| cluster.node(region).table(TABLES[0]).unwrap().partitions.len();
     assert_ne!(partitions(1), partitions(2));
     put(&cluster, 1, "deleted", 1).await;
@@ -115,7 +114,7 @@ async fn a_retry_after_an_evacuation_or_a_failback_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_partly_replicated_transaction_is_in_progress_until_the_rest_arrives() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &TABLES).await;
+    let cluster = start(2, 2, &TABLES).await;
     // The first table has the home partition.
     for (paused, replicated) in [(TABLES[0], TABLES[1]), (TABLES[1], TABLES[0])] {
         let pause = FaultKind::PauseReplication { tables: vec![paused.to_owned()] };
@@ -139,7 +138,7 @@ async fn a_partly_replicated_transaction_is_in_progress_until_the_rest_arrives()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn effects_that_arrive_through_a_third_region_bring_their_token() {
-    let cluster = start(FeatureLevel::LATEST, 3, 2, &TABLES[..1]).await;
+    let cluster = start(3, 2, &TABLES[..1]).await;
     let copied = deposit("copied", &["copied"]);
     succeeds(&cluster, 1, &copied).await;
     add_replica(&cluster, TABLES[0], 3).await;
@@ -179,7 +178,7 @@ async fn effects_that_arrive_through_a_third_region_bring_their_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_is_added_after_splits_recognizes_a_retry() {
-    let cluster = start(FeatureLevel::LATEST, 3, 2, &TABLES[..1]).await;
+    let cluster = start(3, 2, &TABLES[..1]).await;
     let request = deposit("before", &KEYS);
     succeeds(&cluster, 1, &request).await;
     reach(&cluster, 2, &KEYS, 100).await;
@@ -194,32 +193,9 @@ async fn a_replica_that_is_added_after_splits_recognizes_a_retry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_are_written_only_after_the_upgrade_is_finalized() {
-    let cluster = start(FeatureLevel::BASELINE, 2, 2, &TABLES[..1]).await;
-    for request in [deposit("many", &KEYS), deposit("one", &["single"])] {
-        succeeds(&cluster, 1, &request).await;
-        succeeds(&cluster, 1, &request).await;
-    }
-    reach(&cluster, 2, &KEYS, 100).await;
-    assert_eq!([token_records(&cluster, 1), token_records(&cluster, 2)], [0, 0]);
-
-    answered(async || cluster.node(1).call(AdminCall::FinalizeUpgrade).await).await;
-    eventually("both regions know the level", async || {
-        cluster.nodes.iter().all(|node| node.feature_level() == FeatureLevel::LATEST)
-    })
-    .await;
-    let request = deposit("finalized", &KEYS);
-    succeeds(&cluster, 1, &request).await;
-    reach(&cluster, 2, &KEYS, 200).await;
-    succeeds(&cluster, 2, &request).await;
-    reach(&cluster, 2, &KEYS, 200).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_records_than_one_message_holds_precede_the_next_write_and_expired_ones_go() {
     const LASTING: usize = 5_000;
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &TABLES[..1]).await;
+    let cluster = start(2, 2, &TABLES[..1]).await;
     let node = cluster.node(1);
     let table = node.table(TABLES[0]).unwrap().id;
     let key = Key { partition: AttributeValue::S("a".to_owned()), sort: None };

@@ -9,7 +9,6 @@ use crate::cluster_tests::harness::testing::{
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::types::Evacuation;
 use meridian_api::backend::{Backend, ReplicaChange};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table_route::RetainedRoute;
 
@@ -51,7 +50,7 @@ fn write_region(cluster: &Cluster, region: usize) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_kept_table_is_frozen_while_the_target_has_a_complete_replica() {
-    let cluster = start(FeatureLevel::LATEST, 2, 1, &[TABLE]).await;
+    let cluster = start(2, 1, &[TABLE]).await;
     assert_eq!(evacuate(&cluster).await.kept_tables.unwrap(), [TABLE]);
     begin_backfill(&cluster, 2).await;
     assert_eq!(evacuate(&cluster).await.kept_tables.unwrap(), [TABLE]);
@@ -72,7 +71,7 @@ async fn a_kept_table_is_frozen_while_the_target_has_a_complete_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_region_and_an_rpo_limit_outlast_a_period_with_one_replica() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     set_route(&cluster).await;
     remove_second_replica(&cluster).await;
     let status = cluster.node(1).call(AdminCall::Status).await.unwrap();
@@ -99,7 +98,7 @@ async fn a_write_region_and_an_rpo_limit_outlast_a_period_with_one_replica() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_table_is_served_after_the_target_of_an_evacuation_has_lost_its_replica() {
-    let cluster = start(FeatureLevel::LATEST, 3, 3, &[TABLE]).await;
+    let cluster = start(3, 3, &[TABLE]).await;
     evacuate(&cluster).await;
     let remove = async || {
         cluster.node(3).update_replicas(TABLE, vec![ReplicaChange::Delete("region-2".into())]).await

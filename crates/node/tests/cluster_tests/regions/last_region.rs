@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_admin::backend::AdminError;
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{AutomaticLoss, RegionRecord, RegionStatus, STANDBY_LAG_MS_MAX};
 use std::time::Duration;
 
@@ -14,9 +13,9 @@ const STANDBY: &str = "region-1";
 const SERVING: &str = "region-2";
 const SILENT_MS_MIN: u64 = 3_000;
 
-async fn start(level: FeatureLevel, auto_fail_ms: Option<u64>) -> Cluster {
+async fn start(auto_fail_ms: Option<u64>) -> Cluster {
     let cluster =
-        Cluster::start_at(level, 3, |options| options.options.auto_fail_ms = auto_fail_ms).await;
+        Cluster::start_with(3, |options| options.options.auto_fail_ms = auto_fail_ms).await;
     cluster.make_table().await;
     cluster.add_replica(2).await;
     cluster
@@ -55,24 +54,22 @@ async fn assert_reactivated(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_auto_policy_reactivates_a_current_standby() {
-    for (level, loss) in [(4, None), (5, Some(AutomaticLoss::SeveralRegions))] {
-        let cluster = start(FeatureLevel(level), Some(SILENT_MS_MIN)).await;
-        evacuate(&cluster).await;
-        stop_serving_region(&cluster).await;
-        assert_reactivated(&cluster).await;
-        assert_eq!(record(&cluster, SERVING).automatic_loss, loss);
-        answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
-        eventually("the loss is confirmed", async || {
-            record(&cluster, SERVING).automatic_loss.is_none()
-        })
-        .await;
-        cluster.stop().await;
-    }
+    let cluster = start(Some(SILENT_MS_MIN)).await;
+    evacuate(&cluster).await;
+    stop_serving_region(&cluster).await;
+    assert_reactivated(&cluster).await;
+    assert_eq!(record(&cluster, SERVING).automatic_loss, Some(AutomaticLoss::SeveralRegions));
+    answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
+    eventually("the loss is confirmed", async || {
+        record(&cluster, SERVING).automatic_loss.is_none()
+    })
+    .await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_standby_of_a_drill_is_reactivated_under_the_manual_policy() {
-    let cluster = start(FeatureLevel::LATEST, None).await;
+    let cluster = start(None).await;
     begin_evacuation_drill(cluster.node(1)).await;
     evacuate(&cluster).await;
     stop_serving_region(&cluster).await;
@@ -86,19 +83,17 @@ async fn the_standby_of_a_drill_is_reactivated_under_the_manual_policy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_command_reactivates_a_current_standby() {
-    for level in [FeatureLevel(2), FeatureLevel::LATEST] {
-        let cluster = start(level, None).await;
-        evacuate(&cluster).await;
-        stop_serving_region(&cluster).await;
-        answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
-        assert_reactivated(&cluster).await;
-        cluster.stop().await;
-    }
+    let cluster = start(None).await;
+    evacuate(&cluster).await;
+    stop_serving_region(&cluster).await;
+    answered(async || cluster.node(1).regions.region_fail(SERVING, None, false).await).await;
+    assert_reactivated(&cluster).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
-    let cluster = start(FeatureLevel::LATEST, Some(SILENT_MS_MIN)).await;
+    let cluster = start(Some(SILENT_MS_MIN)).await;
     let node = cluster.node(1);
     evacuate(&cluster).await;
     cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
@@ -125,7 +120,7 @@ async fn a_standby_that_fell_behind_is_reactivated_only_by_force() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_standby_that_missed_the_writes_of_a_later_evacuation_is_not_current() {
-    let cluster = start(FeatureLevel::LATEST, None).await;
+    let cluster = start(None).await;
     let node = cluster.node(1);
     cluster.add_replica(3).await;
     let evacuate = async |region: &str| {
@@ -161,7 +156,7 @@ async fn lose_serving_region(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_serves_an_outdated_table_only_by_force() {
-    let cluster = start(FeatureLevel::LATEST, None).await;
+    let cluster = start(None).await;
     let replication = &cluster.node(1).replication;
     evacuate(&cluster).await;
     cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
@@ -183,7 +178,7 @@ async fn a_failback_serves_an_outdated_table_only_by_force() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_serves_a_current_table_of_a_lost_region() {
-    let cluster = start(FeatureLevel::LATEST, None).await;
+    let cluster = start(None).await;
     evacuate(&cluster).await;
     stop_serving_region(&cluster).await;
     lose_serving_region(&cluster).await;
@@ -194,7 +189,7 @@ async fn a_failback_serves_a_current_table_of_a_lost_region() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_waits_for_a_table_that_only_a_lost_region_has_written() {
-    let cluster = start(FeatureLevel::LATEST, None).await;
+    let cluster = start(None).await;
     evacuate(&cluster).await;
     cluster.node(2).faults.set_network_faults(&[pause_replication(1)]);
     cluster.put(2, "k", "missed").await;

@@ -7,7 +7,6 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, change, definiti
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::notice::Notice;
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_replica::notices::WRITE_AGE_MAX;
 use meridian_runtime as rt;
 use meridian_wire::{ApiError, Operation};
@@ -37,7 +36,7 @@ async fn post_notice(cluster: &Cluster) -> Notice {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let target = cluster.node(2);
     let listed = async || {
         target.call(AdminCall::Regions { survivors: false }).await.unwrap()["notices"].clone()
@@ -59,7 +58,7 @@ async fn a_failback_lists_what_arrived_under_a_notice_and_voids_the_notice() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_notice_strands_no_write_of_a_table_that_stays_in_its_write_region() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let home = cluster.node(1);
     let target = cluster.node(2);
     let to = || Some("region-1".to_owned());
@@ -102,7 +101,7 @@ async fn send_queued(cluster: &Cluster, request: &Request) -> Result<(), ApiErro
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_queued_write_to_a_global_table_is_refused_under_a_notice() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let node = cluster.node(1);
     let create = async || node.create_table("regional", definition(), Vec::new()).await;
     change(create, || node.table("regional").is_some()).await;

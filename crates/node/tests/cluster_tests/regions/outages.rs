@@ -7,7 +7,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::notice::Notices;
 use meridian_admin::outages::messages::{PostedObservation, RouterHeartbeat};
 use meridian_admin::types::{Figure, OutageKind, OutageRecords};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::outages::Observation;
 use meridian_wire::Operation;
 use serde_json::json;
@@ -31,7 +30,7 @@ fn departure() -> AdminCall {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failover_has_one_record_to_which_the_failback_adds_its_stranded_writes() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let target = cluster.node(2);
     let region = target.context.control.global_state().regions()["region-1"].clone();
     let notices = Notices::from_json(&json!({"notices": [{
@@ -61,16 +60,8 @@ async fn a_failover_has_one_record_to_which_the_failback_adds_its_stranded_write
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_recorded_below_feature_level_5() {
-    let cluster = start(FeatureLevel(4), 2, 2, &[TABLE]).await;
-    assert!(matches!(cluster.node(2).call(departure()).await, Err(AdminError::Refused(_))));
-    assert_eq!(records(&cluster).await, OutageRecords::default());
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_lists_the_other_routers_that_it_has_heard() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let send = async |process_id: &str| {
         let process_id = process_id.to_owned();
         let heartbeat = RouterHeartbeat { process_id, wants_routers: true, ..Default::default() };

@@ -5,7 +5,6 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::{Command, RegionStatus};
 use meridian_control::table::ReplicaStatus;
 use meridian_membership::bootstrap::record;
@@ -318,34 +317,6 @@ async fn one_call_removes_a_region_with_its_replicas() {
     let survivor = cluster.node(2);
     remove_first_region(survivor).await;
     assert_eq!(survivor.context.control.global_state().tables()["t"].status_in("region-1"), None);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_incomplete_replica_becomes_regional_when_its_only_source_is_removed() {
-    // Later levels keep the replica until it is promoted.
-    let cluster = Cluster::start_at(FeatureLevel(3), 3, |_| ()).await;
-    cluster.make_table().await;
-    let survivor = cluster.node(2);
-    let table = cluster.node(1).table("t").unwrap();
-    // Otherwise the replica would be backfilled.
-    cluster.node(3).context.options.switch.set(true);
-    let share = Command::CreateGlobalTable {
-        name: "t".to_owned(),
-        table: table.id,
-        definition: table.definition.clone(),
-        region: "region-1".to_owned(),
-        at_ms: 1,
-    };
-    let add = Command::AddReplica { name: "t".to_owned(), region: "region-3".to_owned(), at_ms: 2 };
-    let command = Command::If { expected: Vec::new(), commands: vec![share, add] };
-    let _ = answered(async || survivor.context.control.global(&command).await).await;
-    let record =
-        || survivor.context.control.global_state().tables().get("t").map(|it| it.replicas.len());
-    eventually("the replica is recorded", async || record() == Some(2)).await;
-
-    remove_first_region(survivor).await;
-    assert_eq!(record(), None, "the rebuilt region would report the table as deleted");
     cluster.stop().await;
 }
 

@@ -13,7 +13,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::{FaultKind, Traffic};
 use meridian_api::backend::{Backend, ReplicaChange};
 use meridian_api::replica_regions;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::Command;
 use meridian_control::rpo_limit::RpoLimit;
 use meridian_control::table::GlobalSnapshot;
@@ -52,7 +51,7 @@ pub(crate) async fn set_limit(cluster: &Cluster, limit: Option<RpoLimit>) {
 }
 
 async fn bounded(regions: u64, replicas: usize, tables: &[&str]) -> Cluster {
-    let cluster = start(FeatureLevel::LATEST, regions, replicas, tables).await;
+    let cluster = start(regions, replicas, tables).await;
     set_limit(&cluster, Some(RpoLimit::MIN)).await;
     cluster
 }
@@ -88,8 +87,8 @@ async fn fail(cluster: &Cluster, region: usize, through: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_needs_a_global_table_and_the_feature_level() {
-    let cluster = start(FeatureLevel::BASELINE, 2, 1, &[BOUNDED]).await;
+async fn a_limit_needs_a_global_table() {
+    let cluster = start(2, 1, &[BOUNDED]).await;
     let node = cluster.node(1);
     let refusal = async |table| {
         answered(async || match node.call(set_rpo(table, Some(RpoLimit::MIN))).await {
@@ -98,8 +97,6 @@ async fn a_limit_needs_a_global_table_and_the_feature_level() {
         })
         .await
     };
-    assert!(refusal(BOUNDED).await.contains("admin upgrade finalize"));
-    answered(async || node.call(AdminCall::FinalizeUpgrade).await).await;
     assert!(refusal(BOUNDED).await.contains("needs a replica in another region"));
     assert_eq!(refusal("missing").await, "there is no global table missing");
     cluster.stop().await;
@@ -259,7 +256,7 @@ async fn a_lost_region_stops_although_its_writes_still_arrive() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_that_were_never_acknowledged_start_from_the_stored_timestamp() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[BOUNDED]).await;
+    let cluster = start(2, 2, &[BOUNDED]).await;
     let node = cluster.node(1);
     set_limit(&cluster, Some(RpoLimit::MAX)).await;
     succeeds(&cluster, 1, &deposit("connected", &KEYS)).await;
@@ -289,7 +286,7 @@ fn acknowledged_in_sleep_ms(cluster: &Cluster) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waking_leader_starts_from_the_last_acknowledged_roster() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[BOUNDED]).await;
+    let cluster = start(2, 2, &[BOUNDED]).await;
     let node = cluster.node(1);
     set_limit(&cluster, Some(RpoLimit::MAX)).await;
     fall_asleep([node]).await;
@@ -350,7 +347,7 @@ fn isolate_control(cluster: &Cluster, region: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
-    let cluster = start(FeatureLevel(2), 3, 2, &[BOUNDED]).await;
+    let cluster = start(3, 2, &[BOUNDED]).await;
     let node = cluster.node(1);
     let table = cluster.node(1).table(BOUNDED).unwrap();
     isolate_control(&cluster, 1);
@@ -359,12 +356,13 @@ async fn a_region_leader_with_a_stale_global_state_keeps_the_limit() {
     let newer =
         GlobalSnapshot { version: known.version + 1, rpo_limit: Some(RpoLimit::MIN), ..known };
     let record = Command::SetGlobal { table: table.id, global: Some(newer) };
+    let revision = node.context.control.global_state().revision() + 100;
+    let record = Command::AtRevision { revision, command: Box::new(record) };
     answered(async || node.context.control.region(&record).await).await.unwrap();
     let limit = || node.table(BOUNDED).unwrap().rpo_limit();
     eventually("the catalog has it", async || limit().is_some()).await;
     rt::sleep(Duration::from_secs(3)).await;
     assert_eq!(limit(), Some(RpoLimit::MIN));
-    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
-    eventually("a confirmed state replaces it", async || limit().is_none()).await;
+
     cluster.stop().await;
 }

@@ -7,7 +7,7 @@ use crate::cluster_tests::harness::testing::{
 use crate::cluster_tests::list;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_admin::fault::{FaultKind, Traffic};
-use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
+use meridian_api::backend::Backend;
 use meridian_base::{Hlc, TableId};
 use meridian_control::global::RegionStatus;
 use meridian_geo::ReceivedTimestamps;
@@ -353,41 +353,6 @@ async fn a_region_is_not_evacuated_on_an_unconfirmed_catalog() {
     .await;
     cluster.node(1).faults.set_network_faults(&[]);
     answered(async || cluster.node(2).call(evacuate()).await).await;
-    cluster.stop().await;
-}
-
-/// The silent region may still have the old replica's cursor, and would then skip its backfill.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_replica_without_generations_is_not_added_again_while_a_third_region_is_silent() {
-    let cluster =
-        Cluster::start_at(meridian_control::feature_level::FeatureLevel(2), 3, |_| ()).await;
-    cluster.make_table().await;
-    cluster.add_replica(2).await;
-    cluster.add_replica(3).await;
-    let node = cluster.node(1);
-    cluster.put(3, "k", "from 3").await;
-    let status = || node.context.control.global_state().tables()["t"].status_in("region-2");
-    let update = async |change| node.update_replicas("t", vec![change]).await;
-    let remove = async || update(ReplicaChange::Delete("region-2".into())).await;
-    change(remove, || status().is_none()).await;
-    eventually("the replica is removed", async || status().is_none()).await;
-
-    let fault = region_fault(FaultKind::Isolate { traffic: Traffic::Both }, 3);
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| node.faults.set_network_faults(std::slice::from_ref(&fault)));
-    eventually("the region is silent", async || !node.context.is_region_alive("region-3")).await;
-    // The global group may have to elect a leader first.
-    eventually("the refusal names the region", async || {
-        let refusal = update(ReplicaChange::Create("region-2".into())).await.unwrap_err();
-        matches!(refusal, ChangeError::ReplicaUnreachable(region) if region == "region-3")
-    })
-    .await;
-
-    cluster.nodes.iter().for_each(|node| node.faults.set_network_faults(&[]));
-    cluster.add_replica(2).await;
-    cluster.shows(2, "k", "from 3").await;
     cluster.stop().await;
 }
 

@@ -12,7 +12,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::fault::FaultKind;
 use meridian_admin::types::{OperationState, TablesMoved};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::operations::{TableMove, Work};
 use meridian_control::table_route::WriteRegion;
 use meridian_node::admin::operations::cancel_operation;
@@ -81,7 +80,7 @@ async fn await_end(cluster: &Cluster, state: OperationState) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn moves_lose_no_increment_of_any_region() {
-    let cluster = start(FeatureLevel::LATEST, 3, 3, &[TABLE]).await;
+    let cluster = start(3, 3, &[TABLE]).await;
     for region in 1..=3 {
         let delay = region_fault(FaultKind::Delay { delay_ms: 40 }, region as u64);
         cluster.node(region).faults.set_network_faults(&[delay]);
@@ -103,7 +102,7 @@ async fn moves_lose_no_increment_of_any_region() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn strong_reads_are_forwarded_and_transactions_and_stale_tokens_are_refused() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &TABLES).await;
+    let cluster = start(2, 2, &TABLES).await;
     move_to(&cluster, Some(2)).await;
     cluster.node(2).faults.set_network_faults(&[pause_replication(2)]);
     succeeds(&cluster, 1, &increment()).await;
@@ -131,7 +130,7 @@ async fn strong_reads_are_forwarded_and_transactions_and_stale_tokens_are_refuse
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_whose_completion_was_not_confirmed_is_not_reported_as_cancelled() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let replication = &cluster.node(1).replication;
     let work =
         TableMove { tables: [TABLE.to_owned()].into(), to: Some(name(2)), is_temporary: false };
@@ -148,7 +147,7 @@ async fn a_move_whose_completion_was_not_confirmed_is_not_reported_as_cancelled(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_without_its_executor_is_completed_or_rolled_back() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     move_to(&cluster, Some(1)).await;
     cluster.node(1).faults.set_network_faults(&[pause_replication(1)]);
     succeeds(&cluster, 1, &increment()).await;
@@ -174,7 +173,7 @@ async fn a_move_without_its_executor_is_completed_or_rolled_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_wakes_sleeping_partitions_and_binds_leaders_with_an_older_catalog() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     fall_asleep(&cluster.nodes).await;
     move_to(&cluster, Some(1)).await;
     let node = cluster.node(1);
@@ -196,7 +195,7 @@ async fn a_move_wakes_sleeping_partitions_and_binds_leaders_with_an_older_catalo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_evacuated_or_lost_region_gives_up_its_tables() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     move_to(&cluster, Some(1)).await;
     let replication = &cluster.node(2).replication;
     let evacuation = async {
@@ -215,7 +214,7 @@ async fn an_evacuated_or_lost_region_gives_up_its_tables() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn displaced_tables_are_reported_until_they_return_or_their_write_region_is_confirmed() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let node = cluster.node(2);
     let replication = &node.replication;
     let findings = async || node.call(AdminCall::Status).await.unwrap()["table_findings"].clone();
@@ -243,31 +242,8 @@ async fn displaced_tables_are_reported_until_they_return_or_their_write_region_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_level_5_a_failback_names_the_tables_that_may_be_displaced() {
-    let cluster = start(FeatureLevel(4), 2, 2, &[TABLE]).await;
-    let replication = &cluster.node(2).replication;
-    move_to(&cluster, Some(1)).await;
-    answered(async || replication.evacuate("region-1", None, false, false).await).await;
-    let failback = answered(async || replication.fail_back("region-1", false).await).await;
-    let command = format!("table move {TABLE} --to region-1");
-    assert!(failback.warnings.iter().any(|it| it.contains(&command)), "{failback:?}");
-    assert!(failback.displaced_tables.is_empty());
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_needs_feature_level_3() {
-    let cluster = start(FeatureLevel(2), 2, 2, &[TABLE]).await;
-    eventually("the refusal names the command", async || {
-        attempt(&cluster, Some(1)).await.unwrap_err().to_string().contains("upgrade finalize")
-    })
-    .await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_completed() {
-    let cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let cluster = start(2, 2, &[TABLE]).await;
     let first = &cluster.node(1).replication;
     let second = &cluster.node(2).replication;
     let latest = || first.node.control.global_state().operations().last().unwrap().clone();
@@ -290,7 +266,7 @@ async fn a_move_is_cancelled_after_a_change_of_its_executor_until_it_has_complet
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_global_group_releases_the_tables_of_an_interrupted_move() {
-    let mut cluster = start(FeatureLevel::LATEST, 2, 2, &[TABLE]).await;
+    let mut cluster = start(2, 2, &[TABLE]).await;
     let execution = begin(&cluster, 2).await;
     eventually("region 2 holds the table", async || writer(&cluster, 2).is_moving).await;
     cluster.nodes.remove(0).stop().await;

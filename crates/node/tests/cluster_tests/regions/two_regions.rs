@@ -379,7 +379,7 @@ async fn a_late_inquiry_about_the_own_group_reports_no_rival() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
-    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 2, |_| ()).await;
+    let cluster = Cluster::start_unfinalized(2).await;
     let one = cluster.node(1);
     let other = cluster.node(2);
     other.context.options.switch.set(true);
@@ -392,8 +392,10 @@ async fn a_group_that_replaces_a_finalized_one_returns_to_its_feature_level() {
     }
     other.context.options.switch.set(false);
     for node in [one, other] {
-        eventually("the level is restored", async || node.feature_level() == FeatureLevel::LATEST)
-            .await;
+        eventually("the level is restored", async || {
+            node.context.control.global_state().feature_level() == FeatureLevel::LATEST
+        })
+        .await;
     }
     cluster.stop().await;
 }

@@ -3,14 +3,13 @@
 use crate::cluster_tests::harness::testing::{Cluster, answered, definition, eventually};
 use meridian_admin::backend::{AdminBackend, AdminError};
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
 
 const WITNESS: &str = "region-2";
 
 /// Table `t` is in the regions 1 and 3.
-async fn start(level: FeatureLevel) -> Cluster {
-    let cluster = Cluster::start_at(level, 3, |_| ()).await;
+async fn start() -> Cluster {
+    let cluster = Cluster::start(3).await;
     cluster.make_table().await;
     cluster.add_replica(3).await;
     cluster
@@ -26,7 +25,7 @@ async fn refusal(cluster: &Cluster, region: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_gets_no_tables_and_no_traffic() {
-    let cluster = start(FeatureLevel::LATEST).await;
+    let cluster = start().await;
     let witness = cluster.node(2);
     answered(async || witness.regions.set_role(WITNESS, true).await).await;
     eventually("every node knows the role", async || {
@@ -61,8 +60,7 @@ async fn a_region_with_a_regional_table_cannot_become_a_witness() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_undeclared_witness_is_not_the_default_target_of_an_evacuation() {
-    let cluster = start(FeatureLevel(4)).await;
-    assert!(refusal(&cluster, WITNESS).await.contains("upgrade finalize"));
+    let cluster = start().await;
     let node = cluster.node(3);
     answered(async || node.replication.evacuate("region-1", None, false, false).await).await;
     let global = node.context.control.global_state();

@@ -29,13 +29,6 @@ async fn a_region_that_is_cut_off_goes_on_with_the_identities_that_it_knows() {
     let cluster = Cluster::start(3).await;
     let [one, two, three] = [1, 2, 3].map(|region| cluster.node(region));
     let add = || IdentityCall::Change(Change::Add { holder: alice(), admin: BTreeSet::new() });
-    three.context.options.switch.set(true);
-    eventually("the others notice", async || !one.context.peers.link(three.context.id()).connected)
-        .await;
-    let early = change(one, add()).await;
-    let named = "node 3 of region-3 is not connected";
-    assert!(matches!(&early, Err(AdminError::Refused(why)) if why.contains(named)), "{early:?}");
-    three.context.options.switch.set(false);
     eventually("there is a user", async || {
         // One that was added though the answer was lost is refused the second time.
         let has_user = || one.context.control.global_state().identities().of(Kind::User).len() == 1;

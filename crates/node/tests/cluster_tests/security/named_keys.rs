@@ -254,7 +254,7 @@ async fn a_node_without_the_key_takes_no_replica_and_keeps_what_it_has_as_it_is(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_is_refused_while_a_node_lacks_it_and_not_enabled_while_one_may() {
     let mut region = Region::start(EngineKind::Lsm).await;
-    region.require_named_keys = None;
+    region.require_named_keys = true;
     region.stop_nodes().await;
     start(&mut region, &["a"]).await;
     make(region.node(1)).await;

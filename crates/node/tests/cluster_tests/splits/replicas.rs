@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::{Cluster, change, eventually, put};
 use crate::cluster_tests::tables::streams::turn_on;
 use meridian_api::backend::Backend;
 use meridian_base::PartitionId;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{PartitionRecord, Stage, TableSettings};
 use meridian_control::table::Throughput;
 use meridian_partition::leftovers;
@@ -93,19 +92,14 @@ async fn a_node_returns_after_the_parents_were_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_growing_table_splits_by_itself_once_the_feature_level_allows_it() {
+async fn a_growing_table_splits_by_itself() {
     let small = |options: &mut meridian_node::NodeOptions| options.options.splits.bytes = 2_000;
-    let cluster = Cluster::start_at(FeatureLevel::BASELINE, 1, small).await;
+    let cluster = Cluster::start_with(1, small).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     for n in 0..100 {
         put(node, &format!("k{n}"), &"x".repeat(100)).await;
     }
-    let refused =
-        node.splits.split_partition(node.table("t").unwrap().partitions[0]).await.unwrap_err();
-    assert!(refused.to_string().contains("upgrade finalize"), "{refused}");
-    assert_eq!(node.context.catalog().partitions().count(), 2);
-    node.upgrade.finalize_upgrade().await.unwrap();
     eventually("no partition is too large", async || {
         let table = node.table("t").unwrap();
         let sizes = node.context.collect_contents(table.partitions.clone()).await;

@@ -14,7 +14,6 @@ use crate::cluster_tests::splits::split_all;
 use meridian_admin::backend::AdminCall;
 use meridian_api::backend::{Backend, ChangeError, ReplicaChange};
 use meridian_base::{NodeId, PartitionId};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::global::Refusal;
 use meridian_control::region::TableSettings;
 use meridian_control::table::Throughput;
@@ -138,17 +137,7 @@ async fn a_table_that_is_regional_again_splits_sleeps_and_can_be_converted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_conversion_gives_a_table_the_partitions_for_its_warm_throughput() {
-    convert_with_warm_throughput(start(&[1, 2, 3], |_| ()).await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_conversion_splits_for_warm_throughput_before_the_upgrade_is_finalized() {
-    let cluster = Cluster::start_at(FeatureLevel(4), 3, |it| it.options.partitions = 1).await;
-    cluster.make_table().await;
-    convert_with_warm_throughput(cluster).await;
-}
-
-async fn convert_with_warm_throughput(cluster: Cluster) {
+    let cluster = start(&[1, 2, 3], |_| ()).await;
     let home = cluster.node(1);
     let warm = Some(Throughput { read_units: 12_000, write_units: 8_000 });
     let raise = async || home.update_table("t", TableSettings { warm, ..Default::default() }).await;
@@ -161,7 +150,7 @@ async fn convert_with_warm_throughput(cluster: Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_conversion_needs_the_feature_level_and_three_regions_without_the_table() {
+async fn a_conversion_needs_three_regions_without_the_table() {
     let refusal = async |node: &Node, replicas: &[u64], witness: Option<u64>| {
         let replicas: Vec<String> = replicas.iter().copied().map(region).collect();
         answered(async || {
@@ -172,10 +161,6 @@ async fn a_conversion_needs_the_feature_level_and_three_regions_without_the_tabl
         })
         .await
     };
-    let old = Cluster::start_at(FeatureLevel::BASELINE, 1, |_| ()).await;
-    old.make_table().await;
-    assert_eq!(refusal(old.node(1), &[2, 3], None).await, Refusal::NotFinalized);
-    old.stop().await;
 
     let cluster = start(&[1, 2, 3], |_| ()).await;
     let home = cluster.node(1);

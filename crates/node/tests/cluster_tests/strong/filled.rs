@@ -10,8 +10,6 @@ use meridian_admin::Body;
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::{ConvertRequest, ReplicaState, RevertRequest, StrongConversion};
 use meridian_api::backend::{Backend, ChangeError};
-use meridian_control::feature_level::FeatureLevel;
-use meridian_control::global::Refusal;
 use meridian_control::region::{Setting, TableSettings};
 use meridian_control::table::{ReplicaStatus, TableStatus};
 use meridian_node::Node;
@@ -238,20 +236,5 @@ async fn time_to_live_follows_a_global_record_whose_versions_have_begun_again() 
     enable(home).await;
     put_until(home, "due", home.now_ms() / 1000 - 1).await;
     eventually("it has expired", async || strong_get(home, "t", "due").await.is_none()).await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_refusals_of_the_previous_release_stay_until_the_upgrade_is_finalized() {
-    let cluster = Cluster::start_at(FeatureLevel(4), 3, |it| it.options.partitions = 1).await;
-    cluster.make_table().await;
-    let home = cluster.node(1);
-    enable(home).await;
-    await_refusal(home, &conversion(false), "upgrade finalize").await;
-    answered(async || match home.make_strong("t", vec![region(2), region(3)], None).await {
-        Err(ChangeError::Global(Refusal::NotFinalized)) => Ok(()),
-        other => Err(other.map(drop)),
-    })
-    .await;
     cluster.stop().await;
 }

@@ -16,7 +16,6 @@ use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
 use meridian_base::PartitionId;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Command, Discards, PartitionMap, SplitCommand, StrongBegin};
 use meridian_node::Node;
 use serde_json::json;
@@ -74,8 +73,8 @@ async fn any_region_splits_a_table_that_serves_and_can_keep_it_afterwards() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_partition_splits_once_the_upgrade_is_finalized() {
-    let cluster = Cluster::start_at(FeatureLevel(4), 3, |options| {
+async fn a_large_partition_splits_by_itself() {
+    let cluster = Cluster::start_with(3, |options| {
         options.options.partitions = 1;
         options.options.splits.bytes = 8_000;
     })
@@ -87,10 +86,6 @@ async fn a_large_partition_splits_once_the_upgrade_is_finalized() {
     for key in 0..18 {
         put(home, &format!("k{key}"), &value).await;
     }
-    let refusal = home.splits.split_partition(first_partition(home)).await.unwrap_err();
-    assert!(refusal.to_string().contains("upgrade finalize"), "{refusal}");
-    assert_eq!(map(home).unwrap().routed.len(), 2);
-    answered(async || home.upgrade.finalize_upgrade().await).await;
     converge(&cluster.nodes, 3).await;
     for key in 0..18 {
         assert_eq!(

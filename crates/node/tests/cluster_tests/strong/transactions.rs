@@ -9,7 +9,6 @@ use crate::cluster_tests::harness::testing::{Cluster, answered, eventually, stro
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{ConvertRequest, RevertRequest};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_node::Node;
 use meridian_partition::transact::{
@@ -25,8 +24,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 /// Three regions of one node each, of which the first has these tables.
-async fn start(level: FeatureLevel, tables: &[&str]) -> Cluster {
-    let cluster = Cluster::start_at(level, 3, |options| options.options.partitions = 1).await;
+async fn start(tables: &[&str]) -> Cluster {
+    let cluster = Cluster::start_with(3, |options| options.options.partitions = 1).await;
     accounts::create(&cluster, 1, tables).await;
     cluster
 }
@@ -107,7 +106,7 @@ async fn refusal(cluster: &Cluster, region: usize, request: &Request) -> String 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn related_tables_keep_their_transactions_and_tokens_through_a_conversion_and_a_reversal() {
-    let cluster = start(FeatureLevel::LATEST, &TABLES).await;
+    let cluster = start(&TABLES).await;
     let early = KEYS.map(|name| deposit(&format!("early-{name}"), TABLES, name));
     let repeat_early = async |region: usize| {
         for request in &early {
@@ -150,8 +149,8 @@ async fn related_tables_keep_their_transactions_and_tokens_through_a_conversion_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_strong_table_of_an_earlier_level_gains_transactions_but_not_with_a_regional_table() {
-    let cluster = start(FeatureLevel(4), &TABLES).await;
+async fn a_strong_table_has_transactions_but_not_with_a_regional_table() {
+    let cluster = start(&TABLES).await;
     let [strong, regional] = TABLES;
     let node = cluster.node(1);
     answered(async || match node.make_strong(strong, vec![region(2)], Some(region(3))).await {
@@ -161,10 +160,6 @@ async fn a_strong_table_of_an_earlier_level_gains_transactions_but_not_with_a_re
     .await;
     await_strong(&cluster, &[strong]).await;
     let request = accounts::deposit("token", &KEYS);
-    let message = refusal(&cluster, 2, &request).await;
-    assert!(message.contains(strong) && message.contains("upgrade finalize"), "{message}");
-
-    admin(node, AdminCall::FinalizeUpgrade).await;
     succeeds(&cluster, 2, &request).await;
     succeeds(&cluster, 1, &request).await;
     let reads = KEYS.map(|name| json!({"Get": key(strong, name)}));
@@ -226,7 +221,7 @@ async fn commit_at_home(node: &Node) -> TransactRef {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reversal_waits_for_the_transactions_that_its_table_has_committed() {
-    let cluster = start(FeatureLevel::LATEST, &TABLES).await;
+    let cluster = start(&TABLES).await;
     let [home, other] = TABLES;
     let node = cluster.node(1);
     begin_conversion(&cluster, &TABLES).await;
@@ -254,7 +249,7 @@ async fn a_reversal_waits_for_the_transactions_that_its_table_has_committed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_region_lacks_the_home_recovers_a_committed_transaction() {
-    let cluster = start(FeatureLevel::LATEST, &TABLES).await;
+    let cluster = start(&TABLES).await;
     let [home, other] = TABLES;
     let node = cluster.node(1);
     let late = cluster.node(2);
@@ -288,7 +283,7 @@ async fn a_leader_whose_region_lacks_the_home_recovers_a_committed_transaction()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_other_regions_release_the_intents_of_a_region_that_is_cut_off() {
-    let cluster = start(FeatureLevel::LATEST, &TABLES).await;
+    let cluster = start(&TABLES).await;
     let node = cluster.node(1);
     begin_conversion(&cluster, &TABLES).await;
     await_strong(&cluster, &TABLES).await;

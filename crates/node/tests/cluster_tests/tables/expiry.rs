@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use meridian_admin::backend::{AdminBackend, AdminCall};
 use meridian_api::backend::Backend;
 use meridian_base::{Cause, GroupId, Position};
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Command, Setting, TableSettings};
 use meridian_control::table::{GlobalSnapshot, ReplicaStatus};
 use meridian_model::{AttributeValue, Item, Number};
@@ -145,8 +144,7 @@ async fn expiry_does_not_wait_for_a_lost_or_evacuated_region() {
 
 /// A region whose table is global in the catalog, but not in the global state. `prepare` runs while it is regional.
 pub(crate) async fn start_with_outdated_record(prepare: impl AsyncFnOnce(&Node)) -> Cluster {
-    // At this level, the catalog accepts a copy that names no revision of the global state.
-    let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
+    let cluster = Cluster::start(1).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     prepare(node).await;
@@ -154,6 +152,7 @@ pub(crate) async fn start_with_outdated_record(prepare: impl AsyncFnOnce(&Node))
     let replicas = ["region-1", "region-2"].map(|name| (name.to_owned(), ReplicaStatus::Active));
     let copy = GlobalSnapshot { version: 1, replicas: replicas.into(), ..Default::default() };
     let command = Command::SetGlobal { table: node.table("t").unwrap().id, global: Some(copy) };
+    let command = command.derived_from(&node.context.control.global_state());
     answered(async || node.context.control.region(&command).await).await.unwrap();
     eventually("the table is global", async || node.table("t").unwrap().global.is_some()).await;
     cluster

@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_api::backend::{Backend, Consistency};
 use meridian_base::limits::PAGE_BYTES_MAX;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{IndexChange, TableSettings};
 use meridian_control::table::{GlobalIndexDefinition, IndexStatus, OnDemandMaximum};
 use meridian_model::{
@@ -197,9 +196,9 @@ async fn every_node_knows_what_all_partitions_hold() {
     cluster.stop().await;
 }
 
-/// Indexes an empty table of two partitions, and returns how many source positions each index partition stores.
-async fn positions_after_an_empty_backfill(level: FeatureLevel) -> Vec<usize> {
-    let cluster = Cluster::start_at(level, 1, |_| ()).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_backfill_stores_no_source_positions() {
+    let cluster = Cluster::start(1).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     update(node, &added("by-v")).await;
@@ -218,14 +217,8 @@ async fn positions_after_an_empty_backfill(level: FeatureLevel) -> Vec<usize> {
         hosted.engine.scan_keys(layout::source_positions(id), &mut visit).unwrap();
         counts.push(count);
     }
+    assert_eq!(counts, [0, 0]);
     cluster.stop().await;
-    counts
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_a_backfill_is_sent_to_every_index_partition_only_below_level_5() {
-    assert_eq!(positions_after_an_empty_backfill(FeatureLevel(4)).await, [2, 2]);
-    assert_eq!(positions_after_an_empty_backfill(FeatureLevel::LATEST).await, [0, 0]);
 }
 
 /// An updater that is stopped while it registers its cursor does not wait for the entry that stores the cursor.

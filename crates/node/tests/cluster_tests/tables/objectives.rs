@@ -6,7 +6,6 @@ use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_admin::types::{Objective, Objectives, RecoveryHistory, TableObjective};
 use meridian_api::backend::Backend;
 use meridian_base::BackupId;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{Command, LocalChange, RunCommand, ScheduledRun, TestResult};
 use meridian_node::Node;
 
@@ -78,8 +77,8 @@ async fn the_strictest_limits_apply_and_the_tags_of_one_region_count_in_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invalid_objective_is_refused_and_so_is_any_below_level_4() {
-    let cluster = Cluster::start_at(FeatureLevel(3), 1, |_| ()).await;
+async fn an_invalid_objective_is_refused() {
+    let cluster = Cluster::start(1).await;
     let node = cluster.node(1);
     for wrong in [
         Objective { name: "a b".to_owned(), ..by_name("t") },
@@ -91,22 +90,17 @@ async fn an_invalid_objective_is_refused_and_so_is_any_below_level_4() {
         let result = node.call(set(&wrong)).await;
         assert!(matches!(result, Err(AdminError::Invalid(_))), "{result:?}");
     }
-    eventually("the level is named", async || {
-        let result = node.call(set(&by_name("t"))).await;
-        matches!(result, Err(AdminError::Refused(text)) if text.contains("feature level 4"))
-    })
-    .await;
     assert!(listed(node).await.objectives.is_empty());
     cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_level_4_a_failed_restore_test_stays_listed_after_a_pass() {
+async fn a_failed_restore_test_stays_listed_after_a_pass() {
     let cluster = Cluster::start(1).await;
     cluster.make_table().await;
     let node = cluster.node(1);
     let table = node.table("t").unwrap().id;
-    // The first two are those of a cluster below level 4.
+    // The first two results do not outlast their table, so the pass replaces the failure.
     for (ended_ms, fails) in [(1, true), (2, false), (3, true), (4, false)] {
         let result = TestResult {
             backup: BackupId(1),

@@ -6,7 +6,6 @@ use crate::cluster_tests::harness::testing::{
 };
 use meridian_admin::backend::{AdminBackend, AdminCall, AdminError};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_model::{AttributeValue, Item, Key};
 use meridian_node::Node;
 use meridian_partition::transact::{
@@ -19,7 +18,7 @@ use serde_json::json;
 const TABLES: [&str; 3] = ["home", "second", "third"];
 
 async fn start() -> Cluster {
-    let cluster = accounts::start(FeatureLevel::LATEST, 1, 1, &TABLES).await;
+    let cluster = accounts::start(1, 1, &TABLES).await;
     eventually("it is fenced", async || {
         cluster.node(1).context.control.region_state().has_conditional_commands()
     })

@@ -1,13 +1,11 @@
 //! Vector search on whole nodes: with caches, sleep, splits, restarts and several regions.
 
-use crate::api_tests::context;
 use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, delete, eventually, write_with_retries};
 use crate::cluster_tests::sleep::idle::fall_asleep;
 use crate::cluster_tests::splits::split_all;
 use crate::cluster_tests::tables::indexes::{added, is_active, update};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::IndexChange;
 use meridian_model::DistanceFunction::Euclidean;
 use meridian_model::{AttributeValue, Item, KeyRange, Number, VectorSpec};
@@ -15,7 +13,6 @@ use meridian_node::Node;
 use meridian_partition::Action;
 use meridian_partition::vectors::{Query, SearchRequest};
 use meridian_storage::EngineKind;
-use meridian_wire::Operation;
 
 async fn add_index(node: &Node) {
     let mut settings = added("near");
@@ -122,24 +119,5 @@ async fn every_region_has_the_index_within_its_memory_limit() {
         finds(node, 0..100).await;
         assert!(caches.bytes() <= 4000 && caches.vectors() < 30, "{}", caches.bytes());
     }
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfinalized_cluster_refuses_a_vector_index() {
-    let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
-    let body = br#"{"TableName":"notes","BillingMode":"PAY_PER_REQUEST",
-        "KeySchema":[{"AttributeName":"pk","KeyType":"HASH"}],
-        "AttributeDefinitions":[{"AttributeName":"pk","AttributeType":"S"}],
-        "VectorIndexes":[{"IndexName":"near","VectorAttribute":{"AttributeName":"e"},"Dimensions":1,
-            "DistanceFunction":"COSINE","Projection":{"ProjectionType":"ALL"}}]}"#;
-    let node = &**cluster.node(1);
-    let target = Operation::CreateTable.target();
-    let error =
-        meridian_api::handle(node, &context(0), None, &target, body, None).await.unwrap_err();
-    assert!(
-        error.message().unwrap().starts_with("a vector index requires feature level 3"),
-        "{error:?}"
-    );
     cluster.stop().await;
 }

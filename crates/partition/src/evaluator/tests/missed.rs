@@ -12,7 +12,6 @@ const ALL: ReadLimits = ReadLimits { records: usize::MAX, bytes: usize::MAX };
 
 fn archived(region: u16) -> Leader {
     let mut leader = Leader::new(region);
-    leader.evaluator.set_records_missed_writes(true);
     for consumer in [Consumer::Archive, Consumer::Region(9)] {
         leader.evaluator.start_consumer(consumer).unwrap();
     }
@@ -53,18 +52,11 @@ fn origin() -> Leader {
 }
 
 #[test]
-fn only_an_archived_partition_at_the_feature_level_records_and_only_what_is_out_of_order() {
+fn only_an_archived_partition_records_and_only_what_is_out_of_order() {
     let changes = outgoing(log(&origin(), Position(0)), false);
-    let mut unarchived = Leader::new(2);
-    let mut earlier_level = archived(2);
-    unarchived.evaluator.set_records_missed_writes(true);
-    earlier_level.evaluator.set_records_missed_writes(false);
-    for (mut leader, order, expected) in [
-        (archived(2), [0, 1, 2], 0),
-        (archived(2), [0, 2, 1], 2),
-        (unarchived, [0, 2, 1], 0),
-        (earlier_level, [0, 2, 1], 0),
-    ] {
+    for (mut leader, order, expected) in
+        [(archived(2), [0, 1, 2], 0), (archived(2), [0, 2, 1], 2), (Leader::new(2), [0, 2, 1], 0)]
+    {
         leader.now_ms = 5000;
         order.into_iter().for_each(|at| deliver(&mut leader, changes[at].clone()));
         assert_eq!(missed(&leader).len(), expected);

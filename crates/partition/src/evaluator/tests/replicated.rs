@@ -324,20 +324,20 @@ fn announcement(partition: u64, start: &[u8], end: Option<&[u8]>, ms: u64) -> An
 }
 
 /// A leader that has heard of time 5,000 from region 2, and dropped that region's tombstone of key 1 at time 900.
-fn with_a_dropped_tombstone(stores_limits: bool) -> Leader {
+fn with_a_dropped_tombstone() -> Leader {
     let mut leader = Leader::new(1);
     let delete = change(1, None, version(900, 2), &[]);
     receive(&mut leader, &delete, false);
     leader.evaluator.record_announcement(announcement(40, b"", None, 5000));
     let stones = [(delete.key, delete.version)];
-    leader.evaluator.drop_tombstones(&stones, stores_limits).unwrap().unwrap();
+    leader.evaluator.drop_tombstones(&stones).unwrap().unwrap();
     leader.flush();
     leader
 }
 
 #[test]
 fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
-    let mut leader = with_a_dropped_tombstone(true);
+    let mut leader = with_a_dropped_tombstone();
     let resent = change(1, Some("old"), version(899, 2), &[]);
     assert_eq!(receive(&mut leader, &resent, true).stranded, Some(StrandedOutcome::Present));
     assert_eq!(leader.get(1), None);
@@ -355,12 +355,12 @@ fn a_resent_change_does_not_resurrect_an_item_without_a_tombstone() {
 fn a_resent_backfill_page_does_not_resurrect_an_item() {
     let mut copied = change(1, Some("old"), version(899, 2), &[]);
     copied.origin.position = Position(0);
-    assert_eq!(receive(&mut with_a_dropped_tombstone(true), &copied, false).outcome, Outcome::Same);
+    assert_eq!(receive(&mut with_a_dropped_tombstone(), &copied, false).outcome, Outcome::Same);
 }
 
 #[test]
 fn a_leader_whose_clock_is_behind_does_not_park_a_resent_change() {
-    let mut leader = with_a_dropped_tombstone(true);
+    let mut leader = with_a_dropped_tombstone();
     leader.now_ms = 898 - CLOCK_AHEAD_MS_MAX;
     let resent = change(1, Some("old"), version(899, 2), &[]);
     assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
@@ -368,7 +368,7 @@ fn a_leader_whose_clock_is_behind_does_not_park_a_resent_change() {
 
 #[test]
 fn a_new_leader_ignores_a_resent_change_until_its_region_is_forgotten() {
-    let former = with_a_dropped_tombstone(true);
+    let former = with_a_dropped_tombstone();
     let mut leader = Leader::on(Arc::clone(former.replica.engine()), spec_in(1));
     let resent = change(1, Some("old"), version(899, 2), &[]);
     assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
@@ -380,7 +380,7 @@ fn a_new_leader_ignores_a_resent_change_until_its_region_is_forgotten() {
 
 #[test]
 fn the_children_of_a_split_ignore_a_resent_change() {
-    let mut parent = with_a_dropped_tombstone(true);
+    let mut parent = with_a_dropped_tombstone();
     parent.done(&put(0, "a"));
     parent.done(&put(2, "b"));
     let boundary = prepared(&mut parent).unwrap();
@@ -391,16 +391,8 @@ fn the_children_of_a_split_ignore_a_resent_change() {
 }
 
 #[test]
-fn before_finalization_a_resend_limit_applies_but_is_not_stored() {
-    let mut leader = with_a_dropped_tombstone(false);
-    let resent = change(1, Some("old"), version(899, 2), &[]);
-    assert_eq!(receive(&mut leader, &resent, false).outcome, Outcome::Same);
-    assert!(leader.replica.marks().resend_limits.is_empty());
-}
-
-#[test]
 fn a_new_item_is_applied_after_the_clock_of_its_origin_has_stepped_back() {
-    let mut leader = with_a_dropped_tombstone(true);
+    let mut leader = with_a_dropped_tombstone();
     let below_the_announcement = change(2, Some("new"), version(901, 2), &[]);
     assert_eq!(receive(&mut leader, &below_the_announcement, false).outcome, Outcome::Applied);
 }
@@ -440,11 +432,15 @@ fn resend(leader: &mut Leader, generation: u64, origin: u16) -> Option<Outcome> 
 
 #[test]
 fn a_replaced_replica_loses_its_cursor_and_cannot_resurrect_an_item() {
-    let mut leader = with_a_dropped_tombstone(true);
+    let mut leader = with_a_dropped_tombstone();
     let cursor = crate::Consumer::Region(2);
     leader.evaluator.start_consumer(cursor);
     leader.evaluator.advance_generations(generations(5, 0)).unwrap();
-    assert_eq!(leader.evaluator.start_consumer(cursor), None, "finalizing restarts no backfill");
+    assert_eq!(
+        leader.evaluator.start_consumer(cursor),
+        None,
+        "the first generations restart no backfill"
+    );
     assert_eq!(resend(&mut leader, 9, 2), None, "the partition does not know that generation yet");
 
     leader.evaluator.advance_generations(generations(9, 9)).unwrap();
@@ -456,5 +452,5 @@ fn a_replaced_replica_loses_its_cursor_and_cannot_resurrect_an_item() {
 
 #[test]
 fn a_relayed_change_of_a_removed_region_is_judged_by_its_sender() {
-    assert_eq!(resend(&mut with_a_dropped_tombstone(true), 0, 7), Some(Outcome::Same));
+    assert_eq!(resend(&mut with_a_dropped_tombstone(), 0, 7), Some(Outcome::Same));
 }

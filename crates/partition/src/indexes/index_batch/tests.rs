@@ -141,7 +141,8 @@ fn only_the_batches_of_a_removed_source_are_ignored() {
     pair.table.done(&put(1, "a"));
     pair.table.done(&delete(1));
     let delayed = pair.feed(Position(0), Position(1));
-    pair.take(pair.feed(Position(0), pair.end()));
+    let position = pair.end();
+    pair.index.evaluator.push_note(Note::Indexed { source: SOURCE, position });
     let older = PartitionId(15);
     let newer = PartitionId(18);
     pair.index
@@ -150,7 +151,6 @@ fn only_the_batches_of_a_removed_source_are_ignored() {
     pair.index.flush();
     pair.index.begin();
     assert!(pair.index.replica.marks().source_positions.keys().eq([&older]));
-    pair.index.evaluator.set_keys_source_positions(true);
     pair.take(delayed.clone());
     assert_eq!(pair.held().len(), 0);
     for source in [older, newer] {
@@ -179,26 +179,23 @@ fn a_copy_that_comes_late_is_passed_over() {
 
 #[test]
 fn a_late_copy_does_not_revive_what_a_child_of_its_source_deleted() {
-    for keys_positions in [false, true] {
-        let mut pair = Pair::new();
-        pair.index.evaluator.set_keys_source_positions(keys_positions);
-        pair.table.done(&put(1, "a"));
-        pair.start();
-        let late = pair.copied();
-        pair.take(late.clone());
-        let begun = pair.end();
-        pair.table.done(&delete(1));
-        let children = [PartitionId(18), PartitionId(19)];
-        pair.take(IndexBatch { source: children[0], ..pair.feed(begun, pair.end()) });
-        for _ in 0..2 {
-            let evaluator = &mut pair.index.evaluator;
-            let stale = evaluator.evaluate_index_batch(late.clone(), BACKFILLING).unwrap();
-            assert_eq!(stale, Evaluated::Busy);
-            let filled = BackfillProgress { partitions: &children, unfilled: &[] };
-            let current = evaluator.evaluate_index_batch(late.clone(), filled).unwrap();
-            assert_eq!(current, Evaluated::ReadOnly { outcome: (), after: None });
-            pair.index.begin();
-        }
+    let mut pair = Pair::new();
+    pair.table.done(&put(1, "a"));
+    pair.start();
+    let late = pair.copied();
+    pair.take(late.clone());
+    let begun = pair.end();
+    pair.table.done(&delete(1));
+    let children = [PartitionId(18), PartitionId(19)];
+    pair.take(IndexBatch { source: children[0], ..pair.feed(begun, pair.end()) });
+    for _ in 0..2 {
+        let evaluator = &mut pair.index.evaluator;
+        let stale = evaluator.evaluate_index_batch(late.clone(), BACKFILLING).unwrap();
+        assert_eq!(stale, Evaluated::Busy);
+        let filled = BackfillProgress { partitions: &children, unfilled: &[] };
+        let current = evaluator.evaluate_index_batch(late.clone(), filled).unwrap();
+        assert_eq!(current, Evaluated::ReadOnly { outcome: (), after: None });
+        pair.index.begin();
     }
 }
 
@@ -220,11 +217,12 @@ fn positions_leave_the_marks_and_survive_a_snapshot_and_a_split() {
     let mut pair = Pair::new();
     pair.start();
     pair.table.done(&put(1, "a"));
-    pair.take(pair.feed(Position(0), pair.end()));
-    pair.index.evaluator.set_keys_source_positions(true);
+    pair.index.evaluator.push_note(Note::Indexed { source: SOURCE, position: Position(1) });
+    pair.index.flush();
+    assert!(pair.index.replica.marks().source_positions.contains_key(&SOURCE));
     pair.table.done(&put(2, "b"));
     let other = PartitionId(15);
-    pair.take(IndexBatch { source: other, ..pair.feed(Position(1), pair.end()) });
+    pair.take(IndexBatch { source: other, ..pair.feed(Position(0), pair.end()) });
     let marks = Arc::clone(pair.index.replica.marks());
     assert!(marks.source_positions.is_empty());
     pair.table.done(&put(3, "c"));
@@ -269,8 +267,6 @@ enum Step {
     Send(prop::sample::Index, prop::sample::Index),
     /// A new leader of the table's partition, or of the index's.
     Begin(bool),
-    /// Whether the leader of the index partition knows of feature level 5.
-    KeyPositions(bool),
     /// Another leader begins a backfill.
     Copy,
     /// One of the backfills arrives.
@@ -285,7 +281,6 @@ fn step() -> impl Strategy<Value = Step> {
         (n, 0..3u8).prop_map(|(n, v)| Step::Update(n, v)),
         any::<(prop::sample::Index, prop::sample::Index)>().prop_map(|(a, b)| Step::Send(a, b)),
         any::<bool>().prop_map(Step::Begin),
-        any::<bool>().prop_map(Step::KeyPositions),
         Just(Step::Copy),
         any::<prop::sample::Index>().prop_map(Step::LateCopy),
     ]
@@ -323,7 +318,6 @@ proptest! {
                 }
                 Step::Begin(true) => pair.table.begin(),
                 Step::Begin(false) => pair.index.begin(),
-                Step::KeyPositions(keys) => pair.index.evaluator.set_keys_source_positions(keys),
                 Step::LateCopy(which) => pair.take(which.get(&copies).clone()),
                 Step::Copy => copies.push(pair.copied()),
             }

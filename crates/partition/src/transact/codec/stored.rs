@@ -82,6 +82,7 @@ impl Intent {
             _ => return Err(DecodeError::Unknown("intent")),
         };
         let (prepared_ms, version, has_token) = match format {
+            // Format 1 lacks the time of the prepare.
             INTENT_FORMAT_WITHOUT_TIME => (transaction.began_ms, None, false),
             INTENT_FORMAT => (reader.varint()?, None, false),
             INTENT_FORMAT_WITH_TOKEN => (reader.varint()?, None, true),

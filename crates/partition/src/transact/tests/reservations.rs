@@ -5,12 +5,6 @@ use super::*;
 use crate::testing::item;
 use meridian_base::Hlc;
 
-fn reserving(region: u16) -> Leader {
-    let mut leader = global(region);
-    leader.evaluator.set_reserves_versions(true);
-    leader
-}
-
 fn log(leader: &Leader) -> Vec<ChangeRecord> {
     let engine = leader.replica.engine().as_ref();
     let partition = leader.replica.spec().partition;
@@ -18,30 +12,27 @@ fn log(leader: &Leader) -> Vec<ChangeRecord> {
 }
 
 #[test]
-fn a_late_resolution_wins_against_later_writes_only_without_a_reservation() {
-    for (mut failed, winner) in [(reserving(1), "later"), (global(1), "interrupted")] {
-        let mut survivor = global(2);
-        prepare(&mut failed, 1, vec![put(1, "interrupted"), put(2, "interrupted")]);
-        survivor.now_ms = 5_000;
-        survivor.done(&put(1, "later"));
-        (failed.now_ms, survivor.now_ms) = (60_000, 60_000);
-        failed.begin();
-        resolve(&mut failed, 1, Some(1_000));
-        changes(&failed).into_iter().for_each(|change| send_change(change, &mut survivor));
-        changes(&survivor).into_iter().for_each(|change| send_change(change, &mut failed));
-        for leader in [&failed, &survivor] {
-            assert_eq!(leader.get(1), Some(item(1, winner)));
-            assert_eq!(leader.get(2), Some(item(2, "interrupted")));
-        }
+fn a_late_resolution_loses_against_later_writes() {
+    let mut failed = global(1);
+    let mut survivor = global(2);
+    prepare(&mut failed, 1, vec![put(1, "interrupted"), put(2, "interrupted")]);
+    survivor.now_ms = 5_000;
+    survivor.done(&put(1, "later"));
+    (failed.now_ms, survivor.now_ms) = (60_000, 60_000);
+    failed.begin();
+    resolve(&mut failed, 1, Some(1_000));
+    changes(&failed).into_iter().for_each(|change| send_change(change, &mut survivor));
+    changes(&survivor).into_iter().for_each(|change| send_change(change, &mut failed));
+    for leader in [&failed, &survivor] {
+        assert_eq!(leader.get(1), Some(item(1, "later")));
+        assert_eq!(leader.get(2), Some(item(2, "interrupted")));
     }
 }
 
 #[test]
 fn regional_tables_and_condition_checks_reserve_nothing() {
-    let mut regional = Leader::new(1);
-    regional.evaluator.set_reserves_versions(true);
     let absent = check(1, condition("attribute_not_exists(v)", &[]));
-    for (mut leader, write) in [(regional, put(1, "a")), (reserving(1), absent)] {
+    for (mut leader, write) in [(Leader::new(1), put(1, "a")), (global(1), absent)] {
         assert!(matches!(prepare(&mut leader, 1, vec![write]), TransactResponse::Prepared(..)));
         assert_eq!(leader.evaluator.close_timestamp(9_000).version, Hlc::from_ms(9_000));
     }
@@ -52,7 +43,7 @@ proptest! {
     fn no_write_follows_a_closed_timestamp_that_covers_it(
         steps in prop::collection::vec((0..9u8, 0..4u8), 1..120),
     ) {
-        let mut leader = reserving(1);
+        let mut leader = global(1);
         let mut closed = Vec::new();
         let mut in_flight = std::collections::VecDeque::new();
         for (kind, n) in steps {

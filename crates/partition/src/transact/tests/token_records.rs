@@ -92,12 +92,12 @@ fn a_prepared_write_is_recorded_by_the_leader_that_commits_it() {
 }
 
 #[test]
-fn a_regional_table_and_the_steps_of_the_baseline_level_store_no_records() {
+fn a_regional_table_and_a_plain_single_step_store_no_records() {
     let mut regional = Leader::new(1);
-    let mut baseline = global(1);
+    let mut plain = global(1);
     step(&mut regional, once(1, 1, vec![put(1, "a")]));
-    step(&mut baseline, Transact::Single(head(1), token("t", 1), vec![put(1, "a")]));
-    for leader in [&mut regional, &mut baseline] {
+    step(&mut plain, Transact::Single(head(1), token("t", 1), vec![put(1, "a")]));
+    for leader in [&mut regional, &mut plain] {
         assert_eq!(token_log(leader), []);
         let retry = step(leader, prepare_once(2, vec![put(1, "a")]));
         assert_eq!(retry, TransactResponse::AlreadyCommitted { is_resolved: true });

@@ -6,33 +6,17 @@ use crate::network::Deferral;
 const WRITE: Bytes = Bytes::from_static(b"write");
 
 /// The leader and a follower of the first group, which defers its notices.
-fn deferring(cluster: &Cluster, deferral: Deferral) -> (Group, Group) {
+fn deferring(cluster: &Cluster) -> (Group, Group) {
     let leader = cluster.groups(1).remove(0);
     let follower = cluster.groups(2).remove(0);
-    leader.defer_commit_notices(deferral);
+    leader.defer_commit_notices(Deferral::Heartbeat);
     (leader, follower)
-}
-
-#[test]
-fn without_follower_reads_a_write_costs_one_message_per_member() {
-    simulate(3, |cluster| async move {
-        let (leader, follower) = deferring(&cluster, Deferral::Timer);
-        let writes = async {
-            for _ in 0..20 {
-                leader.propose(WRITE).await.unwrap();
-                pass(100).await;
-            }
-            pass(1000).await;
-        };
-        assert_eq!(cluster.traffic(writes).await.0, 2 * (20 + 1));
-        assert_eq!(follower.applied(), leader.applied());
-    });
 }
 
 #[test]
 fn a_follower_commits_the_entry_that_a_heartbeat_names() {
     simulate(3, |cluster| async move {
-        let (leader, follower) = deferring(&cluster, Deferral::Heartbeat);
+        let (leader, follower) = deferring(&cluster);
         let writes = async {
             for _ in 0..5 {
                 leader.propose(WRITE).await.unwrap();
@@ -53,7 +37,7 @@ fn a_follower_commits_the_entry_that_a_heartbeat_names() {
 fn a_follower_does_not_commit_an_entry_of_another_term_at_the_named_index() {
     simulate(3, |cluster| async move {
         // The first node has an entry of term 1 that reaches no other.
-        let (deposed, _) = deferring(&cluster, Deferral::Heartbeat);
+        let (deposed, _) = deferring(&cluster);
         let committed = deposed.applied();
         cluster.cut(&ISOLATED);
         deposed.propose_in_term(1, WRITE).await.unwrap();
@@ -85,7 +69,7 @@ fn a_follower_does_not_commit_an_entry_of_another_term_at_the_named_index() {
 #[test]
 fn a_follower_that_serves_reads_learns_of_commits_immediately() {
     simulate(3, |cluster| async move {
-        let (leader, follower) = deferring(&cluster, Deferral::Heartbeat);
+        let (leader, follower) = deferring(&cluster);
         leader.propose(WRITE).await.unwrap();
         pass(50).await;
         assert!(follower.applied() < leader.applied());
@@ -106,7 +90,7 @@ fn a_follower_that_serves_reads_learns_of_commits_immediately() {
 #[test]
 fn a_read_waits_only_briefly_for_an_unreachable_leader() {
     simulate(3, |cluster| async move {
-        let (leader, follower) = deferring(&cluster, Deferral::Heartbeat);
+        let (leader, follower) = deferring(&cluster);
         leader.propose(WRITE).await.unwrap();
         cluster.cut(&ISOLATED);
         let began = rt::now();

@@ -174,7 +174,7 @@ pub fn encode_request(to: Destination, request: &ItemRequest) -> Vec<u8> {
     out
 }
 
-/// Prefixes an encoded request with fencing tokens. Requires the peer protocol `HANDOVERS`.
+/// Prefixes an encoded request with fencing tokens.
 pub fn with_tokens(tokens: &Tokens, request: &[u8]) -> Vec<u8> {
     let mut out = vec![FORMAT_WITH_TOKENS];
     put_bytes(&mut out, tokens.to_string().as_bytes());

@@ -70,9 +70,7 @@ impl Pipeline {
                 evaluator.expire(due, now_ms)?
             }
             InternalRequest::Schedule(items) => evaluator.index_expiries(items)?,
-            InternalRequest::DropTombstones { stones, stores_limits } => {
-                evaluator.drop_tombstones(&stones, stores_limits)?
-            }
+            InternalRequest::DropTombstones { stones } => evaluator.drop_tombstones(&stones)?,
         };
         Ok(match sequence {
             Some(sequence) => Evaluated::Write { outcome: true, sequence },

@@ -22,7 +22,6 @@ impl Pipeline {
     }
 
     pub(super) async fn unpark(&mut self) {
-        self.follow_feature_level();
         self.unpark_at = rt::now() + UNPARK_INTERVAL;
         if !matches!(self.state, State::Leading { .. }) || !self.has_parked() {
             return;

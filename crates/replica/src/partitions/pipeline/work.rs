@@ -99,8 +99,6 @@ pub enum InternalRequest {
     /// Removes the tombstones of these keys if they still have these versions.
     DropTombstones {
         stones: Vec<(Vec<u8>, Version)>,
-        /// Whether the feature level allows storing the resend limits.
-        stores_limits: bool,
     },
     /// Allows one seal in this incarnation, unless recording the writes until the seal takes more than
     /// `memory_bytes_max`.

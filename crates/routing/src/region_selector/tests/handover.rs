@@ -1,4 +1,4 @@
-//! Returns to a preferred region in a cluster with handovers.
+//! Returns to a preferred region with a handover.
 
 use super::*;
 use meridian_control::global::{Completed, Handover};

@@ -75,7 +75,7 @@ fn a_rebuilt_region_is_never_taken_even_after_a_restart() {
 
     let earlier = || {
         let mut s = Script::new();
-        s.selector.restore(saved_by_earlier_release(None), Vec::new());
+        s.selector.restore(saved_in_format_1(None), Vec::new());
         s
     };
     assert_eq!(after(earlier(), 0), [(4_000, "a")]);

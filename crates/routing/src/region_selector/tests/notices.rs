@@ -76,7 +76,7 @@ fn a_return_moves_the_group_and_republication_does_not_undo_it() {
 fn an_entry_of_an_earlier_release_is_not_published() {
     for restored_ms in [None, Some(0)] {
         let mut s = Script::with(true);
-        s.selector.restore(saved_by_earlier_release(restored_ms), Vec::new());
+        s.selector.restore(saved_in_format_1(restored_ms), Vec::new());
         let mut s = s.activate().run(3_000, "abc").restarted();
         s.activate().run(3_000, "abc");
         assert_eq!((s.selector.current(), s.selector.notices()), (1, vec![]));

@@ -32,7 +32,7 @@ impl Cluster {
         let regions = NAMES.map(str::to_owned).into();
         cluster.apply(Command::InitCluster { cluster: "c".to_owned(), regions, at_ms: 1 }).unwrap();
         cluster
-            .apply(Command::RaiseFeatureLevel { level: FeatureLevel(3), confirmed: Vec::new() })
+            .apply(Command::RaiseFeatureLevel { level: FeatureLevel::FLOOR, confirmed: Vec::new() })
             .unwrap();
         cluster
     }

@@ -335,8 +335,9 @@ impl Host {
             vaults: [(VAULT.to_owned(), vault)].into(),
             master_key: None,
             named_keys: Default::default(),
-            require_admin_nonces: None,
-            require_named_keys: None,
+            require_admin_nonces: true,
+            require_named_keys: true,
+            upgrade_without_rollback: false,
         }
     }
 }

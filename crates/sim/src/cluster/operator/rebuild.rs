@@ -10,7 +10,6 @@ use crate::cluster::operator::failback::{fail_back_all, fail_back_others};
 use crate::cluster::operator::nodes::{
     ROLLBACK_MIN, is_addition_cancelled, lose_log, replace_if_cancelled,
 };
-use crate::cluster::operator::rpo_limit;
 use crate::cluster::operator::session::{Session, decode};
 use crate::cluster::plan::{REGIONS, Site};
 use crate::cluster::properties::{health, routers};
@@ -20,9 +19,8 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::ITEMS;
 use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, AdminError};
-use meridian_admin::types::{Fill, RegionAdded, ReplicaState, WaiveRequest};
+use meridian_admin::types::{Fill, RegionAdded, ReplicaState};
 use meridian_base::NodeId;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_control::global::operations::Selection;
 use meridian_runtime as rt;
@@ -88,9 +86,7 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
     let site = Site { region, generation: old[0].site.generation + 1 };
     let mut new: Vec<_> = old.iter().map(|_| world.add_host(site, seeds.clone()).id).collect();
     let wanted: Vec<_> = world.plan.global_tables().map(str::to_owned).collect();
-    // Only a cluster that records operations fills the tables by itself.
-    let fills = world.global().is_some_and(|it| it.has_conditional_commands())
-        && operator.random.chance(600);
+    let fills = operator.random.chance(600);
     loop {
         operator.pause(500, 2_500).await;
         fail_back_others(operator, region).await;
@@ -133,12 +129,8 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
         operator.wait(filled).await;
         operator.pause(500, 1_500).await;
     }
-    if let Some(limit) = world.plan.rpo_limit.filter(|_| is_last_other_replica) {
-        if world.plan.feature_level.allows(Feature::RetainedRoutes) {
-            await_rpo_limit(operator).await;
-        } else {
-            rpo_limit::apply_limit(operator, limit).await;
-        }
+    if is_last_other_replica && world.plan.rpo_limit.is_some() {
+        await_rpo_limit(operator).await;
         world.lacks_rpo_limit.store(false, Relaxed);
     }
     routers::await_return(operator, region).await;
@@ -147,24 +139,6 @@ pub async fn replace_region(operator: &mut Session, region: usize) {
         replace_if_cancelled(operator, &host).await;
     }
     operator.await_redundancy().await;
-    if !world.plan.feature_level.allows(Feature::Succession) {
-        waive_missing_policies(operator, region).await;
-    }
-}
-
-/// A region that was lost before the upgrade was finalized has not copied its settings. If it is rebuilt afterwards, its
-/// replicas of tables that have a policy elsewhere serve nothing until the operator acts.
-async fn waive_missing_policies(operator: &mut Session, region: usize) {
-    let state = operator.world.region_state(region).expect("a redundant region has running nodes");
-    for table in state.tables().values().filter(|table| table.own.lacks_policy()) {
-        let waive = AdminCall::TableWaive(WaiveRequest { table: table.name.clone() });
-        while let Err(reason) =
-            operator.call(|host| host.site.region == region, waive.clone()).await
-            && !matches!(reason.error, Some(AdminError::TableNotFound(_)))
-        {
-            operator.wait(reason).await;
-        }
-    }
 }
 
 /// A table that was left with one replica keeps its RPO limit, which applies again when a replica is added.

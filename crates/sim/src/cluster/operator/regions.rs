@@ -20,7 +20,6 @@ use futures_util::future::OptionFuture;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::{Failback, StrandedWrite};
 use meridian_base::TableId;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::RegionStatus;
 use meridian_runtime as rt;
 use std::sync::Arc;
@@ -256,11 +255,9 @@ async fn outage(
     let is_listed = is_failed && newest == newest_host() && world.plan.auto_fail_ms.is_none();
     drop((partition, fault_guard));
     operator.pause(0, 3_000).await;
-    // Without operation records, the list of a failback is lost with its handler.
     if is_listed
         && let Ok(returned) = operator.fail_back(region).await
         && let Some(items) = items
-        && (world.plan.feature_level.allows(Feature::Fencing) || !operator.was_interrupted)
     {
         let stranded =
             during.into_iter().filter(|change| change.is_local && change.site.region == region);
@@ -276,7 +273,7 @@ fn check_listed(
     stranded: impl Iterator<Item = Change>,
     returned: &Failback,
 ) {
-    // Only a region in service can list them. Below the level of witnesses, a standby may have stayed Evacuated.
+    // Only a region in service can list them.
     let is_out_of_service = |region: usize| {
         REGIONS[region] == returned.region || world.status(region) != Some(RegionStatus::Active)
     };

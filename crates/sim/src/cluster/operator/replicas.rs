@@ -9,7 +9,6 @@ use crate::cluster::workload::counters::{Counter, unplanned_failovers};
 use crate::cluster::workload::tables::{self, ROAMING};
 use crate::cluster::world::World;
 use futures_util::future::join_all;
-use meridian_control::feature_level::Feature;
 use meridian_control::table::ReplicaStatus;
 use meridian_runtime as rt;
 use meridian_wire::Operation;
@@ -35,7 +34,7 @@ pub async fn run(world: Arc<World>) {
                 continue;
             }
         }
-        if adds && world.plan.feature_level.allows(Feature::Takeovers) {
+        if adds {
             run_counter(&world, region).await;
         }
     }

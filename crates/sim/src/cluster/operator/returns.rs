@@ -27,7 +27,6 @@ use futures_util::future::{BoxFuture, join_all};
 use meridian_admin::backend::{AdminCall, RewindCall};
 use meridian_admin::types::{Rewind, RewindRequest};
 use meridian_config::STALE_WAIT_DEFAULT;
-use meridian_control::feature_level::Feature;
 use meridian_control::health::Currency;
 use meridian_runtime as rt;
 use meridian_wire::Operation;
@@ -269,7 +268,7 @@ async fn put(client: &mut Client, router: usize, key: &str) -> Option<u64> {
 /// Writes items, and starts a slow rewind of those writes. Faults can make the rewind impossible.
 async fn start_rewind(operator: &mut Session, region: usize) -> Option<RunningRewind> {
     let world = Arc::clone(&operator.world);
-    if !world.plan.enables(Event::Rewinds) || !world.feature_level().allows(Feature::Rewind) {
+    if !world.plan.enables(Event::Rewinds) {
         return None;
     }
     let now_ms = || {

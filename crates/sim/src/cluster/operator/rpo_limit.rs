@@ -36,7 +36,7 @@ pub async fn set(world: &Arc<World>) {
     }
 }
 
-pub async fn apply_limit(operator: &mut Session, limit: RpoLimit) {
+async fn apply_limit(operator: &mut Session, limit: RpoLimit) {
     let world = Arc::clone(&operator.world);
     for name in world.plan.bounded_tables() {
         let call = AdminCall::TableSetRpo { table: name.to_owned(), limit: Some(limit) };

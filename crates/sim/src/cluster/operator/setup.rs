@@ -8,7 +8,6 @@ use crate::cluster::record::event::Event;
 use crate::cluster::workload::join_results;
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
-use meridian_control::feature_level::Feature;
 use meridian_runtime as rt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,12 +70,9 @@ async fn set_up(world: &Arc<World>) {
     world.journal.note("the cluster is set up");
 }
 
-/// Below the feature level of the role, the witness is a region without tables.
 async fn declare_witness(operator: &mut Session) {
     let world = Arc::clone(&operator.world);
-    if let Some(witness) = world.plan.witness()
-        && world.plan.feature_level.allows(Feature::WitnessRole)
-    {
+    if let Some(witness) = world.plan.witness() {
         let call = AdminCall::RegionRole { region: REGIONS[witness].to_owned(), is_witness: true };
         operator.retry_until_ok(|_| true, call).await;
         world.journal.event(Event::WitnessDeclared, REGIONS[witness]);

@@ -1,5 +1,5 @@
-//! Two sequences of changes to [`SCRATCH`] that random changes would rarely produce. They are safe only with
-//! `Feature::Fencing`, and the property `convergence` checks their results.
+//! Two sequences of changes to [`SCRATCH`] that random changes would rarely produce. They are safe only because control
+//! commands are conditional, and the property `convergence` checks their results.
 
 use crate::cluster::faults::Partition;
 use crate::cluster::operator::session::Session;

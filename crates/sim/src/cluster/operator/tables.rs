@@ -13,11 +13,9 @@ use crate::cluster::world::World;
 use meridian_admin::backend::{AdminCall, ArchivedSource, RestoreKind};
 use meridian_admin::types::RestoreStarted;
 use meridian_base::{Clock, TableId};
-use meridian_control::feature_level::Feature;
 use meridian_control::region::ArchiveOwner;
 use meridian_wire::Operation;
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Changes [`SCRATCH`] at random. A request is repeated at most once. Whatever its outcome, the table must eventually
@@ -34,17 +32,11 @@ pub async fn change(world: Arc<World>) {
         Event::ReplicaReadded,
         Event::DeletionRaced,
     ];
-    let mut ever_added = BTreeSet::new();
     while let Some(action) = operator.next_action(&actions).await {
-        let has_fencing = world.feature_level().allows(Feature::Fencing);
-        let action = match action {
-            Event::ReplicaReadded | Event::DeletionRaced if has_fencing => {
-                table_races::run(&mut operator, action).await;
-                continue;
-            }
-            Event::DeletionRaced => Event::TableDeleted,
-            _ => action,
-        };
+        if matches!(action, Event::ReplicaReadded | Event::DeletionRaced) {
+            table_races::run(&mut operator, action).await;
+            continue;
+        }
         let table = world.table(home, SCRATCH);
         let other = REGIONS[world.plan.random_other_region(&mut operator.random)];
         let replicas =
@@ -76,13 +68,6 @@ pub async fn change(world: Arc<World>) {
             }
             _ => (Event::ReplicaAdded, update, tables::change_replica(SCRATCH, other, true)),
         };
-        let is_readded = event == Event::ReplicaAdded
-            && !ever_added.insert((table.as_ref().map(|table| table.id), other));
-        // At the first feature level, the documentation forbids this change unless the third replica's region is
-        // reachable.
-        if is_readded && count > 1 && world.feature_level().is_baseline() {
-            continue;
-        }
         let replica_updates = body.get("ReplicaUpdates").map_or(String::new(), ToString::to_string);
         let mut result = client.attempt(operation, &body).await;
         if result == Err(Failure::Unknown) && operator.random.chance(600) {

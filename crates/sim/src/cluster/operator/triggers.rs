@@ -13,7 +13,6 @@ use crate::cluster::world::World;
 use crate::violation::Violation;
 use meridian_admin::backend::{AdminCall, TriggerCall};
 use meridian_admin::types::{CreateTriggerRequest, TriggerOptions, UpdateTriggerRequest};
-use meridian_control::feature_level::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -179,9 +178,7 @@ fn expected_deliveries(
     let mut latest = BTreeMap::new();
     for change in changes.iter().filter(|it| it.site == site || trigger.table == STRONG) {
         let before = latest.insert(&change.key, change.value).flatten();
-        let is_inherited = site.generation > 0
-            && !change.is_local
-            && world.feature_level().allows(Feature::Succession);
+        let is_inherited = site.generation > 0 && !change.is_local;
         // The replica that follows a cancelled one starts empty.
         let before = before.filter(|_| !is_inherited || change.has_old_image);
         let is_delivered_by_either = || {
@@ -194,12 +191,10 @@ fn expected_deliveries(
         if before != change.value
             && (change.is_local || trigger.region.is_some() || is_inherited && is_own(change))
         {
-            // A region that was rebuilt before the finalization does not deliver its predecessor's writes in origin mode.
             let is_optional = is_inherited
                 && (is_obsolete(change)
                     || is_delivered_by_either()
-                    || trigger.region.is_none() && keeps_foreign_value(change)
-                    || !world.plan.feature_level.allows(Feature::Succession));
+                    || trigger.region.is_none() && keeps_foreign_value(change));
             values
                 .entry(change.key.clone())
                 .or_default()

@@ -16,32 +16,29 @@ impl Plan {
         use Event::*;
         let has = |event| self.enables(event);
         let regions = self.regions().len();
-        let level = self.feature_level.0;
         let is_global = regions > 1;
-        let can_place = self.nodes.len() == STRONG_REGIONS && level >= 5;
+        let can_place = self.nodes.len() == STRONG_REGIONS;
         let changes_mode = self.strong.is_some_and(|it| it.changes_mode);
         let has_backups = || has(AccountsTable) && !self.may_leave_home(ACCOUNTS);
         let (is_possible, chance) = match event {
             // Tables.
             ColdTable | MovedTable => (is_global, usual),
-            RoamingTable | RoutedTable | ReturningTable => (is_global && level >= 3, usual),
-            StrongTable => (self.nodes.len() == STRONG_REGIONS && level >= 2, usual),
+            RoamingTable | RoutedTable | ReturningTable => (is_global, usual),
+            StrongTable => (self.nodes.len() == STRONG_REGIONS, usual),
             // Features.
             Counters => (has(ItemsTable) && is_global, LIKELY),
             TimeToLive => (has(ItemsTable), usual),
-            Triggers | VectorIndex => (has(ItemsTable) && level >= 3, usual),
-            ShardRollover => ((has(ItemsTable) || has(StrongTable)) && level >= 3, usual),
-            BackupPlan => (has(RegistersTable) && level >= 3, usual),
+            Triggers | VectorIndex => (has(ItemsTable), usual),
+            ShardRollover => (has(ItemsTable) || has(StrongTable), usual),
+            BackupPlan => (has(RegistersTable), usual),
             ThroughputLimit => (has(OrdersTable), usual),
             LargeItems => (has(OrdersTable) && !has(ThroughputLimit), usual),
-            Kinesis => (has(AccountsTable) && level >= 3, usual),
+            Kinesis => (has(AccountsTable), usual),
             // A partition maintains its archive when it falls asleep, and otherwise too rarely.
             // The busy table would make these additional seconds expensive.
-            DaysPass => {
-                (self.idle_before_sleep.is_some() && level >= 3 && !has(ItemsTable), usual / 3)
-            }
-            AllClocksStep => (level >= 3 && !has(DaysPass), usual / 2),
-            Rewinds => (has(ReturningTable) && level >= 4, LIKELY),
+            DaysPass => (self.idle_before_sleep.is_some() && !has(ItemsTable), usual / 3),
+            AllClocksStep => (!has(DaysPass), usual / 2),
+            Rewinds => (has(ReturningTable), LIKELY),
             Settings => (true, LIKELY),
             // Placements.
             StrongAccounts => (can_place && has(AccountsTable), LIKELY),
@@ -67,8 +64,8 @@ impl Plan {
             LastRegionFailed => (regions == 2, usual),
             BothRegionsFailed => (has(TwoRegions), usual),
             IsolationBeyondRpoLimit | ReachableRegionFailed => (self.rpo_limit.is_some(), usual),
-            TableKept => (is_global && level >= 4, usual / 2),
-            GuestRegion => (self.nodes.len() < REGIONS.len() && level >= 3, usual / 2),
+            TableKept => (is_global, usual / 2),
+            GuestRegion => (self.nodes.len() < REGIONS.len(), usual / 2),
             UpgradeFinalized => (self.feature_level < FeatureLevel::LATEST, LIKELY),
             // Actions on tables.
             PartitionSplit => (true, usual.midpoint(LIKELY)),
@@ -84,12 +81,11 @@ impl Plan {
             OnDemandBackup => (has_backups(), LIKELY),
             PointInTimeRestore | Export => (has_backups(), usual.midpoint(LIKELY)),
             TablesSwapped => (has(SwappedTables), 1000),
-            TableSplit | Comparison => (level >= 3, usual),
             // A restore test would report the damage as well.
-            ReplicaDamaged => (level >= 3 && !has(BackupPlan), usual / 2),
+            ReplicaDamaged => (!has(BackupPlan), usual / 2),
             SettingChanged => (has(Settings), LIKELY),
             ReadsShared => (has(RoutedTable), 1000),
-            Import | BulkPut => (level >= 4, usual / 2),
+            Import | BulkPut => (true, usual / 2),
             _ => (true, usual),
         };
         if is_possible { chance } else { 0 }

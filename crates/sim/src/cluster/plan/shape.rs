@@ -59,17 +59,9 @@ impl Plan {
     }
 
     pub(super) fn draw_feature_level(&mut self, mut random: Random) {
-        let (shape, level) = match random.below(100) {
-            0..5 => (Event::FeatureLevel1, 1),
-            5..10 => (Event::FeatureLevel2, 2),
-            10..20 => (Event::FeatureLevel3, 3),
-            20..30 => (Event::FeatureLevel4, 4),
-            _ => return,
-        };
-        self.enabled_events.insert(shape);
-        self.feature_level = FeatureLevel(level);
-        if self.feature_level.is_baseline() {
-            (self.auto_join, self.rpo_limit) = (false, None);
+        if random.below(100) < 30 {
+            self.enabled_events.insert(Event::FeatureLevel5);
+            self.feature_level = FeatureLevel::FLOOR;
         }
     }
 

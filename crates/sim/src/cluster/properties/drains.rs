@@ -4,14 +4,10 @@
 use crate::cluster::plan::Site;
 use crate::cluster::world::World;
 use meridian_base::PartitionId;
-use meridian_control::feature_level::Feature;
 use meridian_control::region::RegionState;
 
 /// Checks the reversals that have ended between two states of a site.
 pub fn check(world: &World, site: Site, before: &RegionState, after: &RegionState) {
-    if !world.plan.feature_level.allows(Feature::StrongTransactions) {
-        return;
-    }
     for table in before.tables().values() {
         let Some(strong) = table.strong() else { continue };
         let Some(kept) = after.table_by_id(table.id) else { continue };

@@ -71,7 +71,7 @@ pub fn check_redundancy(world: &World) -> Result<(), String> {
         }
         let regions = node.call(AdminCall::Regions { survivors: false }).now_or_never();
         let regions = regions.and_then(|response| Regions::from_json(&response.ok()?).ok());
-        let is_settled = regions.is_some_and(|regions| regions.votes_settled == Some(true));
+        let is_settled = regions.is_some_and(|regions| regions.votes_settled);
         let group = node.context.hosting.global().ok_or("no global group")?.status();
         let is_settled =
             is_settled && group.leader.is_some() && group.voters.iter().all(|id| all.contains(id));

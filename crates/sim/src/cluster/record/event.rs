@@ -59,10 +59,7 @@ events! {
         WitnessRegion
         FiveNodeRegion
         SharedZones
-        FeatureLevel1
-        FeatureLevel2
-        FeatureLevel3
-        FeatureLevel4
+        FeatureLevel5
     }
     Table {
         ItemsTable

@@ -10,7 +10,6 @@ use crate::cluster::workload::client::{Client, Route};
 use crate::cluster::workload::tables::{self, ITEMS};
 use crate::cluster::world::World;
 use futures_util::future::join_all;
-use meridian_control::feature_level::Feature;
 use meridian_control::global::{GlobalState, RegionStatus};
 use meridian_wire::Operation;
 use serde_json::{Value, json};
@@ -53,16 +52,8 @@ fn is_returning_unproven(world: &World, region: usize) -> bool {
 
 pub async fn run(world: Arc<World>) {
     let mut waiting = Client::new(&world, Route::Router);
-    let mut has_handovers = world.plan.feature_level.allows(Feature::Handovers);
     while waiting.think(500).await {
         let is_active = |region: &usize| world.status(*region) == Some(RegionStatus::Active);
-        // A move that began before the finalization has no handover either.
-        has_handovers = has_handovers
-            || world.feature_level().allows(Feature::Handovers)
-                && world.plan.regions().all(|region| is_active(&region));
-        if !has_handovers {
-            continue;
-        }
         let Some(region) = world.routers.common_region().filter(is_active) else { continue };
         if is_returning_unproven(&world, region) {
             continue;

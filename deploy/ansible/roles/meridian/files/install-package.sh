@@ -15,6 +15,11 @@ refuse() {
   exit 1
 }
 
+# A build keeps the version of the last release until the next one. `upgrade finalize --yes` came with level 6.
+has_level_6() {
+  "$1" admin upgrade finalize --yes --help >/dev/null 2>&1
+}
+
 case $package in
 *.deb)
   command -v dpkg-deb >/dev/null || refuse "this host does not use .deb packages. Use the tarball."
@@ -27,13 +32,9 @@ esac
 program=$(find "$unpacked" -type f -name meridian -perm -u+x | head -n 1)
 [ -n "$program" ] || refuse "it contains no binary named meridian."
 version=$("$program" -V) || refuse "its binary does not run on this host."
-# Release 0.2.0 reports its version as 0.1.0.
 case $version in
-"meridian 0.1.0") supported=1 ;;
-"meridian 0.3."*) supported=2 ;;
-"meridian 0.4."*) supported=3 ;;
-"meridian 0.5."*) supported=4 ;;
-"meridian 0.6."*) supported=5 ;;
+"meridian 0."[0-5].*) refuse "the playbooks need release 0.6.0 or later." ;;
+"meridian 0.6."*) if has_level_6 "$program"; then supported=6; else supported=5; fi ;;
 *) supported=$feature_level ;;
 esac
 if [ "$feature_level" -gt "$supported" ]; then
@@ -53,11 +54,10 @@ case $package in
 *)
   getent passwd meridian >/dev/null ||
     useradd --system --user-group --home-dir /var/lib/meridian --shell /usr/sbin/nologin meridian
-  for unit in meridian.service meridian-router.service meridian-router.socket; do
+  for unit in meridian.service meridian-router.service meridian-router.socket \
+    meridian-drill.service meridian-drill.timer; do
     install -D -m 644 "$(find "$unpacked" -name "$unit" | head -n 1)" "/usr/local/lib/systemd/system/$unit"
   done
-  # Releases before 0.5.0 have no scheduled drill.
-  find "$unpacked" -name 'meridian-drill.*' -type f -exec install -m 644 {} /usr/local/lib/systemd/system/ \;
   install -D -m 755 "$program" /usr/local/bin/.meridian.new
   mv /usr/local/bin/.meridian.new /usr/local/bin/meridian
   systemctl daemon-reload

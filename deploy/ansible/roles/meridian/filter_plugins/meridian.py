@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 
-def directory_files(directories: list[str]) -> dict[str, str]:
-    """The files of the directories by name, in base64. A later directory overrides an earlier one."""
-    files = (file for directory in directories for file in pathlib.Path(directory).iterdir())
+def directory_files(directory: str) -> dict[str, str]:
+    """The files of a directory by name, in base64."""
+    files = pathlib.Path(directory).iterdir()
     return {file.name: base64.b64encode(file.read_bytes()).decode() for file in files if file.is_file()}
 
 

@@ -6,11 +6,6 @@
   when: not meridian_host.version
   ansible.builtin.include_tasks: package.yaml
 
-# The installed version decides which settings a new cluster receives.
-- name: Inspect the hosts again
-  when: not meridian_cluster.ids
-  ansible.builtin.include_tasks: inspect.yaml
-
 - name: Start the nodes that are not running
   when: meridian_is_node and not meridian_pending.node.is_running and not ansible_check_mode
   vars: {meridian_service: node}

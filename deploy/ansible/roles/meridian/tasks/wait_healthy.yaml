@@ -1,4 +1,3 @@
-# The administration machine's binary makes this check, so it also works against nodes of release 0.2.0.
 - name: Wait until the cluster is healthy
   when: meridian_require_health | bool and not ansible_check_mode
   run_once: true

@@ -1,4 +1,4 @@
-# Gives the witnesses of the topology their role. Below feature level 5 they go without it, until finalize.yaml has run.
+# Gives the witnesses of the topology their role.
 - name: Declare the witnesses
   when: not ansible_check_mode
   run_once: true
@@ -10,8 +10,7 @@
     {{ groups.meridian_nodes | map('extract', hostvars) | selectattr('meridian_witness')
        | map(attribute='meridian_region') | unique | list }}
   register: meridian_role
-  until: meridian_role.rc == 0 or 'upgrade finalize' in meridian_role.stdout ~ meridian_role.stderr
+  until: meridian_role.rc == 0
   retries: "{{ meridian_retries }}"
   delay: "{{ meridian_delay_s }}"
   changed_when: meridian_role.rc == 0 and (meridian_role.stdout | from_json).changed
-  failed_when: meridian_role.rc != 0 and 'upgrade finalize' not in meridian_role.stdout ~ meridian_role.stderr

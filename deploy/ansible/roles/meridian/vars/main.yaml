@@ -28,14 +28,7 @@ meridian_peers: >-
   {% endfor %}
   {% endfor %}
 
-# Until an upgrade from release 0.2.0 is finalized, the hosts receive only the settings that it knows, so that they
-# can be rolled back. That release reports its version as 0.1.0.
-meridian_uses_old_settings: >-
-  {{ meridian_cluster.feature_level < 2 if meridian_cluster.ids else '0.1.0' in meridian_cluster.versions }}
-meridian_rendered_directories: >-
-  {{ [inventory_dir ~ '/hosts/' ~ inventory_hostname]
-     + ([inventory_dir ~ '/hosts-0.2.0/' ~ inventory_hostname] if meridian_uses_old_settings else []) }}
-meridian_rendered_files: "{{ meridian_rendered_directories | meridian_directory_files }}"
+meridian_rendered_files: "{{ (inventory_dir ~ '/hosts/' ~ inventory_hostname) | meridian_directory_files }}"
 
 # The directory of a vault is neither created nor required, because its mount may be missing.
 meridian_required_paths: >-

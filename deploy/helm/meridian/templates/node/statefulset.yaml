@@ -6,10 +6,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- include "meridian.metadata" (list . "" "node") | nindent 2 }}
-  {{- with include "meridian.defaultsAnnotation" . }}
   annotations:
-    {{ . }}
-  {{- end }}
+    {{- include "meridian.defaultsAnnotation" . | nindent 4 }}
 data:
   node.toml: |
     {{- trim $config | nindent 4 }}

@@ -24,7 +24,7 @@ fn settings(policy_bytes: usize) -> RegionalSettings {
 
 fn cluster() -> Cluster {
     let mut cluster = Cluster::of(&["a", "b"], 1);
-    cluster.finalize(FeatureLevel::LATEST);
+    cluster.finalize(FeatureLevel::FLOOR);
     cluster
 }
 
@@ -140,15 +140,11 @@ fn return_without_tables(cluster: &mut Cluster) {
 
 #[test]
 fn a_replica_without_a_copy_lacks_its_policy_also_if_it_is_added_after_the_rebuild() {
-    for (regions, is_removed_first) in [(&["a"][..], false), (&["a", "c"][..], true)] {
+    for regions in [&["a"][..], &["a", "c"][..]] {
         let mut cluster = Cluster::of(&["a", "b", "c"], 1);
-        cluster.finalize(if is_removed_first { FeatureLevel(3) } else { FeatureLevel::LATEST });
+        cluster.finalize(FeatureLevel::FLOOR);
         share(&mut cluster, TABLE, regions);
         retire(&mut cluster);
-        if is_removed_first {
-            assert_eq!(cluster.state.settings_copies, SettingsCopies::default());
-            cluster.finalize(FeatureLevel::LATEST);
-        }
         return_without_tables(&mut cluster);
         for table in [TABLE, TableId(2)] {
             cluster.state.settings_copies.store(table, "b", &settings(2), None);
@@ -162,7 +158,7 @@ fn a_replica_without_a_copy_lacks_its_policy_also_if_it_is_added_after_the_rebui
 #[test]
 fn a_table_that_takes_the_name_after_the_removal_has_no_predecessor() {
     let mut cluster = Cluster::of(&["a", "b", "c"], 1);
-    cluster.finalize(FeatureLevel::LATEST);
+    cluster.finalize(FeatureLevel::FLOOR);
     share(&mut cluster, TABLE, &["a"]);
     retire(&mut cluster);
     share(&mut cluster, TableId(2), &["c"]);
@@ -242,13 +238,10 @@ fn an_offer_takes_no_protection_from_a_predecessor() {
 }
 
 #[test]
-fn an_offer_needs_its_level_and_matches_its_sample() {
-    let mut cluster = Cluster::of(&["a"], 1);
-    cluster.finalize(FeatureLevel(4));
+fn an_offer_matches_its_sample() {
     let settings =
         RegionalSettings { name: "t".into(), deletion_protection: true, ..Default::default() };
     let commands = [offer(settings)];
-    assert_eq!(cluster.refused(commands[0].clone()), Refusal::NotFinalized);
     let sample = include_bytes!("../../../../samples/offer-commands-1.bin");
     crate::tests::check("offer-commands-1", sample, &commands);
 }

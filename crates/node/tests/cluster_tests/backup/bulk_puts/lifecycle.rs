@@ -10,7 +10,6 @@ use crate::cluster_tests::harness::region::Region;
 use crate::cluster_tests::harness::testing::{Cluster, answered, change, eventually};
 use meridian_admin::fault::{self, FaultKind, Target, Traffic};
 use meridian_api::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_node::admin::operations::cancel_operation;
 use meridian_node::admin::operations::list_operations;
 use meridian_storage::EngineKind;
@@ -203,15 +202,6 @@ async fn a_strong_table_is_loaded() {
         async || node.make_strong(TABLE, vec!["region-2".into(), "region-3".into()], None).await;
     change(convert, || node.table(TABLE).unwrap().strong().is_some()).await;
     load_and_read_everywhere(cluster, bucket).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unfinalized_cluster_refuses_the_operation_by_name() {
-    let cluster = Cluster::start_at(FeatureLevel(2), 1, |_| ()).await;
-    let error =
-        call(cluster.node(1), None, Operation::StartBulkPutItems, &request()).await.unwrap_err();
-    assert!(error.message().unwrap().starts_with("bulk put requires feature level 3"), "{error:?}");
-    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

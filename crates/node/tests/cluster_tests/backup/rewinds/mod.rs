@@ -18,7 +18,6 @@ use meridian_admin::types::{
 use meridian_api::backend::Backend;
 use meridian_archive::MasterKey;
 use meridian_backup::archive::ArchiveOptions;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_control::region::{BulkCaller, Setting, TableSettings};
 use meridian_model::{AttributeValue, Item, Number};
 use meridian_node::{Node, NodeOptions};
@@ -28,15 +27,10 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Regions of one node each, with the table `t` in the first.
 async fn start(regions: u64, change: impl Fn(&mut NodeOptions)) -> Cluster {
-    start_at(FeatureLevel::LATEST, regions, change).await
-}
-
-async fn start_at(level: FeatureLevel, regions: u64, change: impl Fn(&mut NodeOptions)) -> Cluster {
     let store = Arc::new(object_store::memory::InMemory::new());
     let archive = ArchiveOptions::new(store, MasterKey::new([7; 32]));
-    let cluster = Cluster::start_at(level, regions, |options| {
+    let cluster = Cluster::start_with(regions, |options| {
         options.archive = Some(archive.clone());
         change(options);
     });
@@ -323,9 +317,5 @@ async fn a_request_that_cannot_be_served_says_why() {
     refused(node, valid(), "recovery is not enabled").await;
     set_recovery(node, Some(7)).await;
     refused(node, valid(), "its history begins at").await;
-    cluster.stop().await;
-
-    let cluster = Cluster::start_at(FeatureLevel(3), 1, |_| ()).await;
-    refused(cluster.node(1), valid(), "requires feature level 4").await;
     cluster.stop().await;
 }

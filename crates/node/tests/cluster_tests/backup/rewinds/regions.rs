@@ -2,7 +2,7 @@
 
 use super::{
     begin, between, counted, enable_recovery, ended, holds, left, moment, only_value, preview,
-    rewind, start, start_at, write,
+    rewind, start, write,
 };
 use crate::cluster_tests::backup::archive::latest_ms;
 use crate::cluster_tests::backup::catalogue::from;
@@ -14,7 +14,6 @@ use futures_util::future::join_all;
 use meridian_admin::backend::{AdminBackend, AdminCall, RestoreKind};
 use meridian_admin::types::{MoveRequest, OperationState, RewindRequest};
 use meridian_api::backend::Backend;
-use meridian_control::feature_level::FeatureLevel;
 use meridian_runtime as rt;
 use std::time::Duration;
 
@@ -199,34 +198,6 @@ async fn among_three_regions_only_a_write_that_arrived_after_its_successor_preve
     all_hold(&cluster, "a=worse b=1 c=1 d=1").await;
     assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
     all_hold(&cluster, "a=2 b=1 c=1 d=1").await;
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_from_before_an_upgrade_are_rewound_only_in_the_region_that_made_them() {
-    let cluster = start_at(FeatureLevel(3), 2, |options| options.options.partitions = 1).await;
-    let first = cluster.node(1);
-    let second = cluster.node(2);
-    replicate_and_archive(&cluster).await;
-    write(first, "a=1").await;
-    let to_ms = moment(first).await;
-    write(first, "a=bad").await;
-    let request = between(to_ms, moment(first).await);
-    answered(async || first.upgrade.finalize_upgrade().await).await;
-    await_settings(&cluster).await;
-    is_refused_in_region_2(&cluster, &request, "precedes feature level 4").await;
-    assert_eq!(counted(rewind(first, &request).await.counts), [1, 0, 0, 0]);
-
-    eventually("missed writes are recorded", async || {
-        let since_ms = second.context.control.region_state().missed_writes_since_ms();
-        since_ms.is_some_and(|ms| ms <= second.now_ms())
-    })
-    .await;
-    let to_ms = moment(first).await;
-    write(first, "a=bad").await;
-    let request = between(to_ms, moment(first).await);
-    assert_eq!(counted(rewind(second, &request).await.counts), [1, 0, 0, 0]);
-    all_hold(&cluster, "a=1").await;
     cluster.stop().await;
 }
 

@@ -137,10 +137,6 @@ impl BackupOperator {
         self.was_history_damaged || self.world.journal.has_occurred(Event::CommitTimesAhead)
     }
 
-    fn has_level(&self, level: u32) -> bool {
-        self.world.feature_level().0 >= level
-    }
-
     /// The objects that the home region has in a store for one of its `tables` or `backups`.
     fn objects(&self, store: &SimStore, kind: &str, number: u64) -> Vec<Path> {
         let is_wanted = |path: &Path| match path.as_ref().split('/').collect::<Vec<_>>()[..] {

@@ -46,7 +46,7 @@ impl BackupOperator {
         let (backup, arn) = self.create_backup().await;
         // The operator who restores the history may damage the same objects.
         self.was_history_damaged = self.damages && backup.is_manifest();
-        let wants_copy = self.has_level(3) && self.operator.random.chance(400);
+        let wants_copy = self.operator.random.chance(400);
         let is_copied = wants_copy && self.copy(&backup).await;
         self.expect_receipts(&Source::Backup(backup.clone(), arn.clone()), &receipts).await;
         let world = Arc::clone(&self.world);

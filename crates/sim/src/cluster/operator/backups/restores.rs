@@ -70,7 +70,7 @@ impl BackupOperator {
         let repair = self.damage(source);
         let may_fail = repair.is_some() || self.was_history_damaged;
         let can_request = !matches!(source, Source::Copy(_));
-        let has_table = if can_request && (!self.has_level(3) || self.operator.random.chance(500)) {
+        let has_table = if can_request && self.operator.random.chance(500) {
             self.request_restore(source, &name).await
         } else if self.operator.random.chance(300) {
             self.verify(source, &name, may_fail).await;

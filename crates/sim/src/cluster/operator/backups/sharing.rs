@@ -22,7 +22,7 @@ const MONTH_HOURS: u64 = 31 * 24;
 type ExpectedBackup = ((BackupRecord, String), BTreeMap<String, u64>);
 
 pub async fn run(world: &Arc<World>) {
-    if !world.plan.enables(Event::DaysPass) || world.feature_level().0 < 4 {
+    if !world.plan.enables(Event::DaysPass) {
         return;
     }
     let mut backup_operator = Box::pin(begin(world, SHARED)).await;

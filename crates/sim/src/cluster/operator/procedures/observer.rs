@@ -15,7 +15,6 @@ use meridian_admin::types::{
     ClusterStatus, Conflicts, Lags, NodeState, OperationState, Operations, Partition, Partitions,
     RegionState, Regions, Replicas, Table, TableFindingKind, Tables, Tasks,
 };
-use meridian_control::feature_level::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -140,15 +139,11 @@ fn check_status(world: &World, status: &ClusterStatus) -> Result<(), String> {
     });
     expect_none("a member is unwell", unhealthy)?;
     check_ranges_of_all(status)?;
-    let unserved = status
-        .partitions
-        .iter()
-        .filter(|it| it.has_majority != Some(true) || it.info.leader.is_none());
+    let unserved =
+        status.partitions.iter().filter(|it| !it.has_majority || it.info.leader.is_none());
     expect_none("a partition is not served", unserved)?;
     expect_none("a region is incomplete", &status.incomplete_regions)?;
     expect_none("the archive fails", &status.archive_failures)?;
-    // Below this feature level, a rebuilt region lacks its settings.
-    let inherits = world.plan.feature_level.allows(Feature::Succession);
     // The simulated operator leaves write regions where a failover has put them.
     let findings = status.table_findings.iter();
     let findings = findings.filter(|it| it.kind != TableFindingKind::DisplacedWriteRegion);
@@ -156,7 +151,7 @@ fn check_status(world: &World, status: &ClusterStatus) -> Result<(), String> {
     let findings = findings.filter(|it| it.kind != TableFindingKind::IneffectiveAllow);
     // A backup or a restore during a fault may rightly be incomplete.
     let findings = findings.filter(|it| it.kind != TableFindingKind::IncompleteResults);
-    expect_none("a table needs an operator", findings.filter(|_| inherits))
+    expect_none("a table needs an operator", findings)
 }
 
 fn check_regions(world: &World, listed: &Regions) -> Result<(), String> {

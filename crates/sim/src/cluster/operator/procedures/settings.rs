@@ -1,8 +1,8 @@
 //! The property `settings`: whatever the operator does to regions, nodes and partitions, every node in the end describes
 //! the settings that were acknowledged last.
 //!
-//! A rebuilt region inherits its predecessor's settings from feature level 4 on. They are copied in the background, so
-//! it may have an earlier value, but none from before the setup.
+//! A rebuilt region inherits its predecessor's settings. They are copied in the background, so it may have an earlier
+//! value, but none from before the setup.
 
 use super::queries::{expect_equal, query};
 use super::setting::Setting;
@@ -17,7 +17,6 @@ use crate::cluster::workload::tables::{ACCOUNTS, REGISTERS, ROAMING, STRONG};
 use crate::cluster::world::World;
 use meridian_admin::backend::AdminCall;
 use meridian_admin::types::Tables;
-use meridian_control::feature_level::Feature;
 use meridian_runtime as rt;
 use serde_json::Value;
 use std::sync::Arc;
@@ -61,12 +60,6 @@ impl Entry {
             || self.unknown.contains(found)
             || is_inherited && self.acknowledged.iter().any(|(value, _)| value == found)
     }
-
-    fn is_guaranteed(&self, world: &World) -> bool {
-        Setting::SHARED.contains(&self.setting)
-            || world.plan.feature_level.allows(Feature::Succession)
-            || self.acknowledged.last().is_some_and(|(_, site)| !world.changes.is_destroyed(*site))
-    }
 }
 
 /// The permanent tables, each with the regions that keep it throughout.
@@ -88,10 +81,7 @@ pub async fn set_up(world: &Arc<World>) -> Ledger {
     await_health(&mut operator).await;
     for (table, regions) in replicas(&world.plan) {
         for setting in Setting::SHARED.into_iter().chain(Setting::REGIONAL) {
-            let is_refused = table == STRONG
-                && setting == Setting::TimeToLive
-                && !world.plan.feature_level.allows(Feature::OrdinaryStrongTables);
-            if is_refused || operator.random.chance(300) {
+            if operator.random.chance(300) {
                 continue;
             }
             if Setting::SHARED.contains(&setting) {
@@ -160,7 +150,7 @@ pub async fn change(world: Arc<World>, mut ledger: Ledger) -> Ledger {
 
 pub async fn check(world: &Arc<World>, ledger: &Ledger) {
     let attempts = eventually(world);
-    for entry in ledger.0.iter().filter(|it| it.is_guaranteed(world)) {
+    for entry in &ledger.0 {
         while attempts.should_retry("settings", check_entry(world, entry).await).await {}
     }
     while attempts.should_retry("settings", check_rpo_limits(world).await).await {}

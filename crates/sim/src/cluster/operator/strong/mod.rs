@@ -228,7 +228,6 @@ async fn request_together(operator: &mut Session, names: &[&str], makes_strong: 
     let _ = operator.call(|host| host.site.region == keeper, call).await;
 }
 
-/// Uses the backend, because below feature level 5 the API converts only empty tables.
 async fn request(operator: &mut Session, name: &'static str, makes_strong: bool) {
     let world = Arc::clone(&operator.world);
     let keeper = world.placement.keeper.load(Relaxed);

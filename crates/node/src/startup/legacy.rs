@@ -1,7 +1,7 @@
-//! Converts the engine files of an older release before anything is opened.
+//! Opens the data directory of a release before 0.6.0: checks the operator's consent, and converts `lsm-tree` files.
 //!
-//! Meanwhile the node reports to its peers that it is starting, because a node that is silent for
-//! minutes is considered dead and its replicas are recreated elsewhere.
+//! During the conversion, the node reports to its peers that it is starting, because a node that is silent
+//! for minutes is considered dead and its replicas are recreated elsewhere.
 //!
 //! Tested by `tests/operations/cluster/test_rolling_upgrade.py`, and the conversion itself by `meridian-storage`.
 
@@ -10,10 +10,13 @@ use crate::startup::stores;
 use async_trait::async_trait;
 use bytes::Bytes;
 use meridian_base::NodeId;
+use meridian_membership::legacy::check_consent;
+use meridian_replica::identity::IdentityFile;
 use meridian_replica::options::{DataDir, Options};
 use meridian_runtime as rt;
-use meridian_storage::{EngineKind, Store, convert_engine, is_old_engine};
+use meridian_storage::{EngineKind, StorageError, Store, convert_engine, is_old_engine};
 use meridian_transport::{Handler, Kind, PeerConfig, serve};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -33,18 +36,42 @@ impl Handler for Starting {
     }
 }
 
+/// Fails if the node in `dir` needs `upgrade_without_rollback` and lacks it. Changes nothing. A starting node checks
+/// this itself, so only a caller that writes to the directory earlier needs it.
+pub fn check_upgrade(
+    dir: &Path,
+    node: NodeId,
+    region: &str,
+    upgrade_without_rollback: bool,
+) -> Result<(), StartError> {
+    if !IdentityFile::exists(dir)? {
+        return Ok(());
+    }
+    let file = IdentityFile::open(&DataDir::Path(dir.to_owned()), node, region)?;
+    Ok(check_consent(&file, upgrade_without_rollback)?)
+}
+
+/// Converts the engine's files of a stopped node if they have an older format.
+pub fn convert_stopped(options: &Options) -> Result<(), StorageError> {
+    let Some(dir) = old_engine_dir(options)? else { return Ok(()) };
+    convert_engine(&dir, &stores::engine_options(options), &mut |_, _| {})?;
+    Ok(())
+}
+
+fn old_engine_dir(options: &Options) -> Result<Option<PathBuf>, StorageError> {
+    let DataDir::Path(dir) = &options.data else { return Ok(None) };
+    let dir = Store::Engine.dir(dir);
+    let is_old = options.engine == EngineKind::Lsm && is_old_engine(&dir)?;
+    Ok(is_old.then_some(dir))
+}
+
 /// Converts the engine's files if they have an older format, and returns the listener.
-pub async fn run(
+pub async fn convert(
     options: &Options,
-    has_peers: bool,
     listener: TcpListener,
     config: &PeerConfig,
 ) -> Result<TcpListener, StartError> {
-    let DataDir::Path(dir) = &options.data else { return Ok(listener) };
-    let dir = Store::Engine.dir(dir);
-    if options.engine != EngineKind::Lsm || !is_old_engine(&dir)? {
-        return Ok(listener);
-    }
+    let Some(dir) = old_engine_dir(options)? else { return Ok(listener) };
     tracing::info!(
         "converting the engine's data from an older release; the node will serve requests afterwards"
     );
@@ -53,7 +80,7 @@ pub async fn run(
         listener.try_clone().and_then(TcpListener::from_std).map_err(StartError::Listen)?;
     let server = serve(temporary_listener, Arc::new(Starting), config.clone())
         .map_err(StartError::Listen)?;
-    let engine_options = stores::engine_options(options, has_peers);
+    let engine_options = stores::engine_options(options);
     let converted = rt::blocking(move || {
         let mut next_log_at = PROGRESS_LOG_BYTES;
         convert_engine(&dir, &engine_options, &mut |done, all| {

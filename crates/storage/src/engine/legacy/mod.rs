@@ -13,8 +13,10 @@
 //!
 //! Tested below on a sample, interrupted after each step.
 
+mod directory;
+mod tree;
+
 use super::home::{self, EngineDir};
-use super::legacy_lsm_tree::LegacyTree;
 use super::lsm::{Tree, after};
 use super::lsm_engine;
 use super::{Control, EngineOptions, Range};
@@ -24,6 +26,7 @@ use meridian_base::codec::{DecodeError, Reader, put_bytes, put_varint};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
+use tree::LegacyTree;
 
 /// The bytes that are converted in one step.
 const PART_BYTES: usize = 128 * 1024 * 1024;
@@ -120,7 +123,7 @@ fn convert(
     if !home.is_tree() || !is_done() {
         copy(&mut home, &tree, options, conversion)?;
     }
-    home.claim(options)?;
+    home.mark(options)?;
     home.remove_legacy()
 }
 
@@ -195,7 +198,7 @@ fn copy(
         let remaining = total.saturating_sub(tree.disk_bytes());
         if !progress.is_done && (conversion.free_bytes)(&dir)? < remaining + FREE_BYTES_MIN {
             // From here on, release 0.1 can no longer open the directory.
-            home.claim(options)?;
+            home.mark(options)?;
             let end = Bound::Excluded(progress.next.clone());
             legacy.drop_files(&Range { start: Bound::Unbounded, end, reverse: false })?;
             // The library removes files only when it is closed.

@@ -8,12 +8,12 @@
 //!
 //! - The only writes are deletions of converted data.
 //!
-//! Tested by `convert.rs` on a sample.
+//! Tested by `mod.rs` on a sample.
 
-use super::keys::{self, PERSISTED};
-use super::ledger::{io_error, panic_error};
-use super::{Control, Range, Visit};
 use crate::StorageError;
+use crate::engine::keys::{self, PERSISTED};
+use crate::engine::ledger::{io_error, panic_error};
+use crate::engine::{Control, Range, Visit};
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::{
     AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, KvSeparationOptions, SeqNo,
