@@ -17,6 +17,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     if text.matches(char::is_numeric).count() > DIGITS_MAX {
         return Err(refusal("has too many digits"));
     }
+    if has_space_inside_number(text) {
+        return Err(refusal("has a space inside a number"));
+    }
     match humantime::parse_duration(text.trim()) {
         // humantime reads `10M` as ten months, although its author may mean minutes.
         Ok(_) if text.contains('M') => Err(refusal("has the ambiguous unit M")),
@@ -24,6 +27,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         Ok(duration) => Ok(duration),
         Err(_) => Err(refusal("is not a duration")),
     }
+}
+
+/// humantime ignores such a space, and would read `1 5m` as 15 minutes.
+fn has_space_inside_number(text: &str) -> bool {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let words = text.split_whitespace();
+    words
+        .clone()
+        .zip(words.skip(1))
+        .any(|(left, right)| left.ends_with(is_numeric) && right.starts_with(is_numeric))
 }
 
 pub fn rpo_limit(text: &str) -> Result<RpoLimit, String> {
@@ -58,6 +71,13 @@ mod tests {
             ("90d", 7_776_000_000),
         ] {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_space_inside_a_number_is_refused() {
+        for bad in ["1 5m", "1\t5m", "1. 5s", "1 .5s", "1h 3 0m"] {
+            assert!(parse_duration(bad).is_err_and(|reason| reason.contains("space")), "{bad}");
         }
     }
 
