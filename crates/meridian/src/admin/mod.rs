@@ -20,6 +20,7 @@ pub mod membership;
 mod objectives;
 mod operations;
 mod partitions;
+mod progress_watch;
 pub mod readiness;
 mod receipts;
 mod show;

@@ -3,6 +3,7 @@
 use super::args::{ArchiveCommand, RestoreArgs};
 use super::{check_keys, recovery, restore_jobs};
 use crate::admin::ask::{self, Cluster};
+use crate::admin::progress_watch::ProgressWatch;
 use crate::output;
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -59,6 +60,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     bar.set_message(table.to_owned());
     let call = calls::restore_progress(table);
     let mut missing_polls = 0;
+    let mut watch = ProgressWatch::new(vec![table.to_owned()]);
     loop {
         let progress = cluster.read_any(&call).await;
         let is_missing = progress.as_ref().is_err_and(ask::is_not_found);
@@ -66,6 +68,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
         if missing_polls >= MISSING_POLLS_MAX {
             bail!("table {table} was deleted meanwhile");
         }
+        let seen = progress.as_ref().ok().map(|it| (it.partitions_pending, it.bytes));
         // The restore may continue while no node responds, so other errors are ignored.
         if let Ok(progress) = progress {
             if let (Some(bytes), Some(total)) = (progress.bytes, progress.bytes_total) {
@@ -88,6 +91,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
                 }
             }
         }
+        watch.check(cluster, seen).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

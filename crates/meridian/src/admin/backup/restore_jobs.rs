@@ -3,6 +3,7 @@
 use super::args::SourceArgs;
 use super::restore::{progress_bar, with_hint};
 use crate::admin::ask::{self, Cluster};
+use crate::admin::progress_watch::ProgressWatch;
 use crate::admin::receipts::Receipt;
 use anyhow::bail;
 use meridian_admin::calls;
@@ -50,7 +51,11 @@ pub(super) async fn wait(
     let is_deleting_scratch = |table: &RestoredTable| {
         purpose == RestorePurpose::Verify && table.status == Some(TableState::Deleting)
     };
+    let mut subjects = Vec::from_iter(job.tables.iter().map(|table| table.table.clone()));
+    subjects.push(job.id.number.to_string());
+    let mut watch = ProgressWatch::new(subjects);
     while job.state == OperationState::Running || job.tables.iter().any(is_deleting_scratch) {
+        watch.check(cluster, Some(job.clone())).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         match cluster.read_any(&calls::restore_job(&job.id)).await {
             Ok(latest) => {
