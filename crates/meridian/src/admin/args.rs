@@ -41,7 +41,7 @@ pub struct ConnectionArgs {
     /// Admin URL of a router, instead of those in the cluster file; may be repeated.
     #[arg(long, global = true, help_heading = CLUSTER, value_name = "URL")]
     pub router: Vec<String>,
-    /// Timeout for a change, for an operation that makes no progress, and for `status --watch --check`.
+    /// Timeout for a change, for an operation whose region has no quorum, and for `status --watch --check`.
     #[arg(long, global = true, help_heading = CLUSTER, default_value = "10m", value_parser = parse_duration)]
     pub timeout: Duration,
 }

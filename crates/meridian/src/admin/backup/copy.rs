@@ -8,7 +8,7 @@
 //! Tested below and by `tests/operations/backup/test_vaults.py`.
 
 use crate::admin::ask::{Cluster, is_denied, is_not_found};
-use crate::admin::progress_watch::ProgressWatch;
+use crate::admin::region_watch::RegionWatch;
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{Backup, CopyBackupRequest};
@@ -28,10 +28,9 @@ pub(super) async fn run(cluster: &Cluster, number: u64, vault: &str) -> anyhow::
             let at = backup.at;
             return Ok(json!({"backup": number, "table": table, "at": at, "vault": vault}));
         }
-        // A listing does not show how much has been copied.
-        let mut watch = ProgressWatch::<()>::new(vec![vault.to_owned()]);
+        let mut watch = RegionWatch::start();
         loop {
-            watch.check(cluster, None).await?;
+            watch.check(cluster).await?;
             tokio::time::sleep(POLL_INTERVAL).await;
             // The copy continues while no node responds.
             let Ok(listing) = cluster.read_any(&calls::backups()).await else { continue };

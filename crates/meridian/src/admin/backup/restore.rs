@@ -3,7 +3,7 @@
 use super::args::{ArchiveCommand, RestoreArgs};
 use super::{check_keys, recovery, restore_jobs};
 use crate::admin::ask::{self, Cluster};
-use crate::admin::progress_watch::ProgressWatch;
+use crate::admin::region_watch::RegionWatch;
 use crate::output;
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -60,7 +60,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
     bar.set_message(table.to_owned());
     let call = calls::restore_progress(table);
     let mut missing_polls = 0;
-    let mut watch = ProgressWatch::new(vec![table.to_owned()]);
+    let mut watch = RegionWatch::start();
     loop {
         let progress = cluster.read_any(&call).await;
         let is_missing = progress.as_ref().is_err_and(ask::is_not_found);
@@ -68,7 +68,6 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
         if missing_polls >= MISSING_POLLS_MAX {
             bail!("table {table} was deleted meanwhile");
         }
-        let seen = progress.as_ref().ok().map(|it| (it.partitions_pending, it.bytes));
         // The restore may continue while no node responds, so other errors are ignored.
         if let Ok(progress) = progress {
             if let (Some(bytes), Some(total)) = (progress.bytes, progress.bytes_total) {
@@ -91,7 +90,7 @@ pub(super) async fn wait(cluster: &Cluster, table: &str) -> anyhow::Result<()> {
                 }
             }
         }
-        watch.check(cluster, seen).await?;
+        watch.check(cluster).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -3,8 +3,8 @@
 use super::args::SourceArgs;
 use super::restore::{progress_bar, with_hint};
 use crate::admin::ask::{self, Cluster};
-use crate::admin::progress_watch::ProgressWatch;
 use crate::admin::receipts::Receipt;
+use crate::admin::region_watch::RegionWatch;
 use anyhow::bail;
 use meridian_admin::calls;
 use meridian_admin::types::{
@@ -51,11 +51,9 @@ pub(super) async fn wait(
     let is_deleting_scratch = |table: &RestoredTable| {
         purpose == RestorePurpose::Verify && table.status == Some(TableState::Deleting)
     };
-    let mut subjects = Vec::from_iter(job.tables.iter().map(|table| table.table.clone()));
-    subjects.push(job.id.number.to_string());
-    let mut watch = ProgressWatch::new(subjects);
+    let mut watch = RegionWatch::start();
     while job.state == OperationState::Running || job.tables.iter().any(is_deleting_scratch) {
-        watch.check(cluster, Some(job.clone())).await?;
+        watch.check(cluster).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         match cluster.read_any(&calls::restore_job(&job.id)).await {
             Ok(latest) => {

@@ -9,7 +9,7 @@
 
 use super::args::{RewindArgs, RewindScope};
 use crate::admin::ask::{self, Cluster};
-use crate::admin::progress_watch::ProgressWatch;
+use crate::admin::region_watch::RegionWatch;
 use crate::admin::show;
 use crate::output;
 use anyhow::{Context, bail};
@@ -210,9 +210,9 @@ pub async fn follow(
     mut rewind: Rewind,
     progress: impl Fn(u64),
 ) -> anyhow::Result<Rewind> {
-    let mut watch = ProgressWatch::new(vec![rewind.id.clone()]);
+    let mut watch = RegionWatch::start();
     while rewind.state == OperationState::Running {
-        watch.check(cluster, Some(rewind.clone())).await?;
+        watch.check(cluster).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
         match cluster.read_any(&calls::rewind(&rewind.id)).await {
             Ok(latest) => rewind = latest,
